@@ -29,8 +29,9 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Apply
         }
     }
 
-    // An entry stops firing when it has written enough, and the leader proposes the remaining rows again. That does not hold for the release of
-    // a restored cluster, which sets `missed_until_ns` and proposes its rows only once.
+    // An entry stops firing when it has written enough, and the leader proposes the remaining rows again. The exception
+    // is the command with which a restored cluster resumes. It sets `missed_until_ns`, the time up to which schedules
+    // skip their actions, and is proposed only once.
     let is_bounded = tx.has(features::PACED_WORK) && command.missed_until_ns == 0;
 
     for ((entity, run_id), rows) in by_run {
@@ -59,6 +60,7 @@ fn entity_of(row: &TimerRow) -> EntityKey {
 }
 
 /// Passes the due rows of one run to the handler for its kind of entity. A schedule and a batch job have only one timer.
+/// Schedules skip their actions up to `missed_until_ns`.
 fn fire_for_entity(
     tx: &mut Transaction<'_>,
     run_id: &str,
@@ -73,6 +75,7 @@ fn fire_for_entity(
         Kind::Schedule => {
             schedule::fire(tx, first, missed_until_ns)?;
         }
+        // The timer of a batch job ends its retention.
         Kind::Batch => batch::forget(tx, first)?,
         Kind::StandaloneOperation | Kind::StandaloneRetention => {
             for row in &rows {

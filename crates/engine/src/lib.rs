@@ -171,7 +171,10 @@ pub fn apply<'a>(
     let reply = match result {
         Ok(reply) => Ok(reply),
         Err(Stop::Refused(error)) => {
+            // A refusal discards the command's writes, unless its handler has asked to keep them.
             tx.refused();
+            // After most refusals Temporal drops its in-memory state of the run, such as a pending attempt to close.
+            // Clients can observe that, so the engine clears the same state.
             if let Some(op) = &command.op {
                 close_attempt::forget(&mut tx, op, &error)?;
             }
@@ -191,11 +194,13 @@ pub fn apply<'a>(
 /// Checks that a command may run at the entry's feature level, and calls its handler.
 fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Reply> {
     let Some(op) = &command.op else {
+        // The command is from a newer release, so its operation did not decode.
         return Err(newer().into());
     };
 
     if command.force && tx.has(features::FAULT_ISOLATION) {
-        // The shard removes rows by force itself.
+        // A command is forced after it has failed in the usual way. A forced deletion needs nothing from the engine,
+        // since the shard removes the rows itself.
         return if let Op::Terminate(body) = op {
             cancellation::terminate_by_force(tx, body)
         } else {
@@ -203,6 +208,7 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Rep
         };
     }
 
+    // Tests can inject a panic here.
     tx.hit_failpoint();
     let spec = OpSpec::of(Some(op));
     if !tx.has(spec.level) {

@@ -32,7 +32,8 @@ pub fn ensure_not_held(namespace: &NamespaceRecord) -> Result<(), Error> {
 
 /// Handles `ImportCopy`: stores or removes the copy of a run, links a run to its schedule, or stores the copy of a schedule.
 pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyResult<Reply> {
-    // A late command of an earlier pass must not overwrite a newer copy, nor any command a namespace that has been opened.
+    // A migration copies in numbered passes. A late command of an earlier pass must not overwrite a newer copy, and no
+    // command may change a namespace that has been opened to clients.
     let namespace = tx.namespace()?;
     let takes_copy = namespace.migration.as_ref().is_some_and(|migration| {
         matches!(migration.phase(), Phase::Copying | Phase::Fenced)

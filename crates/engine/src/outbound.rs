@@ -65,7 +65,8 @@ pub fn read(store: &dyn Store, row: &TaskRow) -> Result<Option<Call>, Fault> {
     }
 }
 
-/// The call of a task row, if its callback or operation still waits for exactly this row.
+/// Builds the outbound call that a task row stands for: the delivery of a callback, or the start or cancellation of a
+/// Nexus operation. `None` if the row is stale, because that callback or operation no longer waits for it.
 fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> ApplyResult<Option<Call>> {
     let has_row =
         |attempts: &Option<CallAttempts>| or_default(attempts).task_sequence == row.sequence;
@@ -286,6 +287,7 @@ pub(crate) fn end_attempt(
                 run.save_uncounted(tx);
             }
         }
+        // The id is that of the operation's Scheduled event, and 0 for a standalone operation.
         (_, 0) => standalone::end_attempt(tx, report)?,
         _ => in_workflow::end_attempt(tx, report)?,
     }

@@ -127,12 +127,13 @@ pub enum Repair {
     },
 }
 
-/// Carries out the repair that an operator has asked for.
+/// Carries out the repair that an operator has asked for. It makes up for a message between two entities that was lost.
 pub(crate) fn apply(tx: &mut Transaction<'_>, command: &RepairRelation) -> ApplyResult<Reply> {
     let run: RunId = command
         .run_id
         .parse()
         .map_err(|_| Error::invalid("Invalid RunId."))?;
+    // The number is that of a schedule's action or the id of an Initiated event, depending on the kind of repair.
     let number = command.number;
     let initiated_event_id = number;
 
@@ -196,9 +197,11 @@ pub fn repair(
     }
 }
 
-/// Carries out a repair in a transaction.
+/// Carries out a repair at the transaction's entity. A repair makes up for what one of two related entities has lost,
+/// as after a quorum loss, mostly by sending a message again. It does nothing if the entity no longer needs it.
 fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
     match repair {
+        // The parent has recorded the start, but the child is missing. It begins again under the same run id.
         Repair::StartChild {
             run,
             initiated_event_id,
@@ -211,12 +214,15 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
                 send(tx, &run, &child, Body::StartChild(start));
             }
         }
+        // The child still waits for its parent's permission to begin. The handler of that message is called directly,
+        // so its outcome has no recipient.
         Repair::Release { run } => drop(release(
             tx,
             &ReleaseChild {
                 run_id: run.to_string(),
             },
         )?),
+        // The child has not learnt that its parent has closed.
         Repair::CloseChild {
             run,
             initiated_event_id,
@@ -224,7 +230,7 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
             let Some((run, child)) = child(tx, run, initiated_event_id)? else {
                 return Ok(());
             };
-            // The receiver would take any policy but a cancel request for a termination.
+            // An abandoned child must get no message: the receiver terminates it unless the policy is `RequestCancel`.
             if run.is_open() || child.policy() == Policy::Abandon {
                 return Ok(());
             }
@@ -235,22 +241,28 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
             };
             send(tx, &run, &child, Body::CloseChild(close));
         }
+        // The parent or schedule has not learnt that the run's chain has ended.
         Repair::TellEnd { run } => {
             if let Some(run) = Run::find(tx, run)? {
                 report::end_again(tx, &run)?;
             }
         }
+        // The parent has forgotten this child. Its next start with that workflow id adopts the flagged run. Setting the
+        // flag does not count as a state transition.
         Repair::Orphan { run } => {
             if let Some(mut run) = Run::find(tx, run)? {
                 run.details_mut(tx).is_orphan = true;
                 run.save_uncounted(tx);
             }
         }
+        // The workflow of the schedule's action with this number is missing.
         Repair::StartAction { number } => schedule::start_again(tx, number)?,
+        // The parent has not recorded the start, and waits for the answer to a message that is in no outbox.
         Repair::ResendStart {
             run,
             initiated_event_id,
         } => resend_start(tx, run, initiated_event_id)?,
+        // The child is asked to report its end to this run. If it is gone, the parent records it as terminated.
         Repair::AskChild {
             run,
             initiated_event_id,
@@ -262,14 +274,19 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
                 children::ask(tx, &run, &child);
             }
         }
+        // A signal or a cancel request has not reached the other workflow.
         Repair::ResendRequest {
             run,
             initiated_event_id,
             receiver,
         } => resend_request(tx, run, initiated_event_id, receiver)?,
+        // The action's workflow has not learnt that the overlap policy cancels or terminates it.
         Repair::StopAction { number } => schedule::stop_again(tx, number)?,
+        // The action's workflow can no longer report its end, so the schedule stops waiting for it.
         Repair::ForgetAction { number } => schedule::forget_action(tx, number)?,
+        // The Nexus operation at the other end has lost the result that this callback delivered.
         Repair::DeliverCallback { run, id } => deliver_callback(tx, &run.to_string(), id)?,
+        // In the last two cases, a Nexus handler has lost the start or the cancellation that it had accepted.
         Repair::StartOperation {
             run,
             scheduled_event_id,
@@ -296,7 +313,8 @@ fn deliver_callback(tx: &mut Transaction<'_>, run_id: &str, id: i64) -> ApplyRes
     }
 }
 
-/// Has a started Nexus operation call its handler again.
+/// Has a started Nexus operation repeat the start or the cancellation that its handler has lost. A `scheduled_event_id`
+/// of 0 means a standalone operation.
 fn repeat_call(
     tx: &mut Transaction<'_>,
     run_id: &str,

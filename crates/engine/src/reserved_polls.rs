@@ -20,6 +20,9 @@ use crate::tasks::workflow_task;
 use crate::{ApplyResult, Stop, activity_commands};
 
 /// Starts the tasks that this entry created, oldest first, each for a reserved poll of its queue. A task without such a poll is left alone.
+///
+/// A reserved poll is a worker's waiting poll that the leader has set aside for this command, which saves the separate
+/// log entry that would start the task.
 pub(crate) fn start<'a>(
     tx: &mut Transaction<'a>,
     polls: &'a [ReservedPoll],

@@ -59,6 +59,7 @@ impl<'a> CallMemory<'a> {
         bytes: usize,
         is_compressed: bool,
     ) -> Result<(), Status> {
+        // Small requests are not counted.
         if !Quota::counts(bytes) {
             return Ok(());
         }
@@ -69,11 +70,13 @@ impl<'a> CallMemory<'a> {
             shed_results,
             ..
         } = self.resources;
+        // Give the previous reservation back first. Results and heartbeats of workers have a share of their own.
         self.request = None;
         self.request = match (self.is_result(), is_compressed) {
             (false, _) => requests.try_reserve(self.tenant(), bytes),
             (true, false) => results.try_reserve(self.tenant(), bytes),
-            // A compressed result will wait for the share of results when it is decompressed, and would deadlock if it held a part of that.
+            // A compressed result waits for the share of results when it is decompressed, and would deadlock if it held
+            // a part of that. So until then it counts among the requests, as a tenant of its own.
             (true, true) => requests.try_reserve(&format!("/results/{}", self.tenant()), bytes),
         };
 

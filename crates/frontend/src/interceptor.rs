@@ -159,7 +159,8 @@ impl Next {
             ));
         }
 
-        // The message is copied, since an interceptor that keeps a token would otherwise keep the response's share of memory.
+        // The message is copied. Otherwise an interceptor that keeps a part of it, such as a task token, would keep the
+        // whole response and its reservation of memory.
         let framed = body.to_bytes();
         Ok(Bytes::copy_from_slice(
             framed.get(HEADER_BYTES..).unwrap_or_default(),

@@ -108,7 +108,10 @@ impl Calls {
         }
     }
 
-    /// Counts a call of the method with this number. Its end is recorded by the timer that is returned.
+    /// Counts the beginning of a call in the metrics of its method and namespace. The returned timer records its end.
+    ///
+    /// `number` is the method's index in `names`. `budget` is the caller's timeout, by which the timer tells an expired
+    /// call from a cancelled one.
     pub(crate) fn begin<R: Runtime, S: Service>(
         &self,
         service: &S,
@@ -120,6 +123,7 @@ impl Calls {
         let handles = namespace.as_deref().unwrap_or(&self.unknown);
         if let Some(call) = self.call(handles, number) {
             call.operation.begun();
+            // Some methods also count in Temporal's metric `action`.
             if let Some(action) = &call.action {
                 action.increment(1);
             }

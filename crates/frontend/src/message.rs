@@ -49,6 +49,9 @@ impl ReceivedRequest {
 
 /// Reads a body, but no further than one message of at most `size_max` bytes. A request for which `memory` has no
 /// room ends in that error.
+///
+/// Returns `Whole` for exactly one message, which is decompressed. Anything else is put together again as `Odd`, for
+/// the gRPC library to read and to report what is wrong.
 pub(crate) async fn receive(
     request: Request<Body>,
     size_max: usize,

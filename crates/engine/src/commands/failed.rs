@@ -31,6 +31,7 @@ pub(crate) fn fail_by_worker(
             identity: request.identity.clone(),
         };
         fail(tx, &mut run, failure);
+        // The worker has now seen any updates that a reset has reapplied. `wake` then schedules the next attempt.
         updates::mark_seen(&mut run);
         wake(tx, &mut run)?;
     }

@@ -176,6 +176,7 @@ pub(crate) fn complete(
     if time_out_heartbeat_streak(tx, &mut run, &request) {
         workflow_task::wake(tx, &mut run)?;
         run.save(tx);
+        // The timeout is persisted although the request is refused.
         tx.keep();
         return Err(Error::not_found("workflow task heartbeat timeout").into());
     }
@@ -204,7 +205,7 @@ fn save_completion(
         None
     };
 
-    // A speculative task that leaves no trace does not count as a state transition.
+    // A speculative task that was dropped without writing any event does not count as a state transition.
     let response = summary.completed.response.as_ref();
     let was_task_dropped = response.is_some_and(|response| response.reset_history_event_id != 0);
     if was_task_dropped {
@@ -217,6 +218,8 @@ fn save_completion(
         terminate(tx, token, reason)?;
     }
 
+    // Only updates that a reset has reapplied call for the next task, and those are never sent as messages. As in
+    // Temporal, the worker gets an error then, but its completion is persisted.
     if summary.is_next_task_empty {
         tx.keep();
         return Err(Error::not_found("No messages for speculative workflow task.").into());
@@ -268,8 +271,8 @@ fn reject(
     };
     let message = failure_message(cause, &text);
 
-    // From the second attempt on, a bad command changes nothing and the task is left to time out.
-    // After unseen events the worker needs a new task at once, to see them.
+    // From the second attempt on, a bad command changes nothing and the task is left to time out. The exception is an
+    // attempt to close the run while unseen events are buffered: the worker needs a new task at once, to see them.
     let pending_task = run.record.workflow_task.as_ref();
     let is_retry = pending_task.is_some_and(|task| task.attempt > 1);
     let has_unseen_events = cause == Cause::UnhandledCommand;
@@ -297,6 +300,7 @@ fn reject(
     }
 
     run.save(tx);
+    // The failed task is persisted although the request is refused.
     tx.keep();
     Err(Error::InvalidArgument(message).into())
 }
@@ -368,10 +372,11 @@ fn apply(
 
     let mut task = workflow_task::take(tx, run).unwrap_or_default();
     if update::leaves_no_trace(tx, run, &task, request)? {
+        // The task was speculative, and its worker has done nothing but reject updates.
         return Ok(drop_speculative_task(run, task, request));
     }
 
-    // Updates that a reset brought back wait for the next task. New ones wait in the leader.
+    // Updates that a reset has reapplied may still wait for a task. New ones wait in the leader's memory.
     let has_reapplied_updates = updates::need_another_task(tx, run, &task)?;
     let has_new_updates = command.updates_wait;
 
@@ -411,14 +416,16 @@ fn apply(
         quoted_bytes,
         ..
     } = completion;
-    // Measure before the next task flushes the buffer, whose events are not the worker's.
+    // Measure before the next task flushes the buffer, whose events are not the worker's. Nor are the requests of
+    // updates, which the worker's messages only quote.
     let worker_bytes = run.written_bytes().saturating_sub(quoted_bytes);
 
     // If the worker wants its next task in the reply, updates alone get a speculative task from the
     // leader. Otherwise they need a normal task.
     let returns_task = request.return_new_workflow_task;
     let updates_need_task = (has_new_updates || has_reapplied_updates) && !returns_task;
-    // A task that had started before a transition does not end it. That takes another task.
+    // A transition is the run's move to another worker version. A task that had started before it does not end it, so
+    // that takes another task.
     let is_task_needed = needs_next_task || updates_need_task || run_version::is_in_transition(run);
     let workflow_task = schedule_next_task(tx, run, &task, request, is_task_needed)?;
 
@@ -487,7 +494,7 @@ fn complete_task(
     task: &mut WorkflowTaskRecord,
     request: &RespondWorkflowTaskCompletedRequest,
 ) -> Result<i64, Fault> {
-    // Writing the events of a speculative task takes its target.
+    // `target` is where the task queue routed new workflows when a speculative task started. `write_start` takes it.
     let speculative_target = task.target.clone();
     let stamp = worker_build::of_completion(request);
     workflow_task::write_start(tx, run, task, &request.identity, stamp);
@@ -519,6 +526,7 @@ fn complete_task(
         activities::hand_out_again(tx, run)?;
     }
 
+    // The task has succeeded, so `TemporalReportedProblems` is removed.
     search_attributes::set_problems(tx, run, None);
     Ok(completed_event_id)
 }
@@ -723,7 +731,8 @@ fn schedule_next_task(
         return Ok(None);
     }
 
-    // A heartbeat continues its streak. Any command or message counts as progress and ends the streak.
+    // A streak is a series of tasks that end in mere heartbeats, and it times out as a whole. Any command or message
+    // counts as progress and ends it, which a start of 0 says.
     let has_messages = tx.has(features::PROGRESS_ENDS_HEARTBEATS) && !request.messages.is_empty();
     let is_heartbeat = is_forced && request.commands.is_empty() && !has_messages;
     let streak_start_ns = if is_heartbeat {
@@ -732,7 +741,7 @@ fn schedule_next_task(
         0
     };
 
-    // During a transition the task must go through its queue, to a worker of the new version.
+    // While the run moves to another version, the task must go through its queue, to a worker of that version.
     if !request.return_new_workflow_task || run_version::is_in_transition(run) {
         workflow_task::schedule(tx, run, streak_start_ns)?;
         return Ok(None);

@@ -56,6 +56,7 @@ pub(super) fn schedule(
         schedule_to_start_timeout: timeout(timeouts.schedule_to_start_ns),
         start_to_close_timeout: timeout(timeouts.start_to_close_ns),
     };
+    // The event id is 0 until the event is written.
     let mut record = in_workflow::scheduled(0, completion.tx.now(), &event);
     record.scheduled_event_id = completion.write(
         command,

@@ -63,6 +63,7 @@ pub(super) fn modify(
         return Err(Rejection::Fatal(cause, text.into()));
     }
     completion.run.details_mut(completion.tx).memo = memo;
+    // Lists show the memo, so the visibility record must be written again.
     completion.run.mark_listed();
 
     let event = WorkflowPropertiesModifiedEventAttributes {

@@ -128,7 +128,7 @@ fn apply_message(completion: &mut Completion<'_, '_>, message: &Message) -> Comm
 
     match (body, state) {
         (Body::Acceptance(acceptance), State::Sent(record)) => {
-            // The request of an update that a reset brought back is in its Admitted event already.
+            // An update that a reset has reapplied has an Admitted event, which holds its request already.
             let request = if record.admitted_event_id == 0 {
                 sent_request(completion, id).cloned()
             } else {
@@ -150,13 +150,14 @@ fn apply_message(completion: &mut Completion<'_, '_>, message: &Message) -> Comm
         }
 
         (Body::Rejection(rejection), State::Sent(record)) => {
-            // An update that a reset brought back may have callbacks from its earlier acceptance.
+            // An update that a reset has reapplied may have callbacks from its earlier acceptance.
             if record.admitted_event_id != 0 {
                 let failure = rejection.failure.unwrap_or_default();
                 update_callbacks::fail(completion.tx, completion.run, id, &failure)?;
             }
             completion.rejected_updates.insert(id.to_string());
         }
+        // As for an acceptance, the quoted request stands in for an update that the leader has forgotten.
         (Body::Rejection(rejection), State::Unknown) if rejection.rejected_request.is_some() => {
             completion.rejected_updates.insert(id.to_string());
         }
@@ -193,6 +194,7 @@ fn decode_body(tx: &Transaction<'_>, message: &Message) -> CommandResult<Body> {
         let cause = Cause::BadUpdateWorkflowExecutionMessage;
         super::check_size(tx, cause, size, &format!("Message type {type_name}"))
     };
+    // At older feature levels the whole message counts against the limit.
     if !tx.has(features::LIMITS_SPARE_RECEIVERS) {
         check_size(encoded.encoded_len())?;
     }
@@ -250,6 +252,7 @@ fn accept(
         record.accepted_event_id == 0,
         "the worker would run the update twice when it replays"
     );
+    // The request came from a client, so its size is later subtracted from what the worker has written.
     completion.quoted_bytes += size_of(request.as_ref());
     let Completion { tx, run, .. } = completion;
 

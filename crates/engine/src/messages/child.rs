@@ -66,9 +66,11 @@ fn started(
     message: &EntityMessage,
     start: &StartChild,
 ) -> ApplyResult<String> {
+    // The namespace must exist and accept new workflows.
     tx.namespace()?;
     tx.ensure_namespace_takes_starts()?;
 
+    // The parent may have started this child already, and forgotten that in a quorum loss.
     if let Some(run_id) = adopted(tx, message)? {
         return Ok(run_id);
     }
@@ -94,6 +96,7 @@ fn started(
         StartDecision::Terminate(mut run) => start::terminate_existing(tx, &mut run, id)?,
     }
 
+    // The start of a child is never eager.
     let mut attributes = start::attributes(tx, &request, false);
     attributes.parent_workflow_namespace = start.parent_namespace.clone();
     attributes.parent_workflow_namespace_id = message.source_namespace_id.clone();
@@ -112,7 +115,8 @@ fn started(
         .inherited_auto_upgrade_info
         .clone_from(&start.upgrading_from);
 
-    // A lost child that begins again waits for no release, since its parent has recorded the start already.
+    // A new child gets no workflow task until its parent has recorded the start and sent `ReleaseChild`. A lost child
+    // that begins again does not wait, since its parent has recorded the start already.
     let mut run = start::create(tx, &request, id, attributes);
     run.record.awaits_parent = start.run_id.is_empty();
     debug_assert!(
@@ -128,8 +132,9 @@ fn started(
     Ok(id.to_string())
 }
 
-/// Adopts an orphan: a child that this parent has started and then forgotten. It counts as the child that the parent
-/// asks for now, though another event may ask. Returns the first run of its chain, or `None` if there is no such child.
+/// Adopts an orphan: a child that this parent has started and then forgotten in a quorum loss. It counts as the child
+/// that `message` asks for, even if another Initiated event began it. Returns the id of the first run of its chain, or
+/// `None` if there is no such child.
 fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option<String>> {
     let Some(execution) = tx
         .execution()?
@@ -152,7 +157,8 @@ fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Opt
         return Ok(None);
     }
 
-    // A parent may give one id to several children in turn. A start that has begun an earlier one still means that one.
+    // A parent may give one workflow id to several children in turn. If this very message has started an earlier one of
+    // them, it still refers to that child and not to the orphan.
     let is_earlier_child =
         |begun: Run| begun.details(tx).first_execution_run_id != execution.first_execution_run_id;
     if tx.has(features::REPEATED_STARTS) && begun_by(tx, message)?.is_some_and(is_earlier_child) {
@@ -257,6 +263,7 @@ pub(crate) fn parent_closed(
     message: &EntityMessage,
     close: &CloseChild,
 ) -> ApplyResult<MessageOutcome> {
+    // The empty run id means the current run.
     let Some(mut run) = open_run(tx, "")? else {
         return Ok(done());
     };
@@ -268,6 +275,7 @@ pub(crate) fn parent_closed(
         return Ok(done());
     }
 
+    // The parent will no longer tell the child to begin, and a cancel request needs a workflow task.
     run.record.awaits_parent = false;
     if close.policy() == Policy::RequestCancel {
         let request = CancelRequest::of_workflow(message, String::new(), String::new());

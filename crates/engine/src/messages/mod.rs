@@ -52,6 +52,9 @@ fn id(source_slot: u32, sequence: u64) -> ApplyResult<MessageId> {
 
 /// Executes a batch of messages to entities of this shard, and replies with their outcomes in the same order. A message
 /// that was executed before gets its recorded outcome.
+///
+/// A message's id is its sender's slot and a sequence number. All messages below a slot's *low-water mark* were
+/// acknowledged, so their outcomes are forgotten and late copies of them are not executed.
 pub(crate) fn deliver(
     tx: &mut Transaction<'_>,
     command: &log::DeliverMessages,
@@ -100,6 +103,7 @@ pub(crate) fn deliver(
         if tx.has(features::PACED_WORK) && tx.written_bytes >= PACED_BYTES.get() && !has_oldest {
             sometimes!("messages: delivery cut at its byte limit");
             for position in messages.into_values() {
+                // The default stands for no outcome.
                 outcomes[position] = MessageOutcome::default();
             }
             continue;
@@ -107,6 +111,7 @@ pub(crate) fn deliver(
 
         for (id, position) in messages {
             let outcome = receive(tx, &command.messages[position])?;
+            // This informs the simulator's checks, and does nothing in production.
             mark::tell(|| Fact::Delivered {
                 slot: id.source_slot,
                 sequence: id.sequence,
@@ -115,6 +120,7 @@ pub(crate) fn deliver(
             outcomes[position] = outcome;
         }
 
+        // These two steps end every command, but work only on the transaction's current entity.
         early_limits::end_oversized(tx)?;
         time_skipping::skip_idle(tx)?;
     }
@@ -196,11 +202,14 @@ pub(crate) fn acknowledge(
     for (source, messages) in by_sender {
         tx.switch(source);
         for (id, (message, outcome)) in messages {
+            // The receiver has dropped the message as a late copy of an acknowledged one. It is still in the outbox,
+            // so it may never have been executed.
             if is_below_mark(&outcome) {
                 send_again(tx, id, message)?;
                 continue;
             }
 
+            // This informs the simulator's checks, and does nothing in production.
             mark::tell(|| Fact::Acknowledged {
                 slot: id.source_slot,
                 sequence: id.sequence,
@@ -209,6 +218,7 @@ pub(crate) fn acknowledge(
             settle(tx, &message, &outcome)?;
         }
 
+        // These two steps end every command, but work only on the transaction's current entity.
         early_limits::end_oversized(tx)?;
         time_skipping::skip_idle(tx)?;
     }
@@ -216,7 +226,8 @@ pub(crate) fn acknowledge(
     Ok(empty())
 }
 
-/// Gives a message that a low-water mark has passed a new id, above that mark.
+/// Puts a message back into the outbox under a new, higher sequence number. Its receiver has dropped it as a late copy,
+/// because the old number was below the low-water mark, under which all messages count as acknowledged.
 fn send_again(
     tx: &mut Transaction<'_>,
     id: MessageId,
@@ -230,7 +241,7 @@ fn send_again(
     tx.remove_message(id);
     message.sequence = tx.next_message_id().sequence;
 
-    // A run that waits for the outcome knows the message by its sequence, so that it can take it back.
+    // A run that waits for the outcome stores the message's sequence number, to be able to withdraw the message.
     match &message.body {
         Some(Body::StartChild(_) | Body::WithdrawStart(_)) => {
             children::renumber(tx, &message, id.sequence)?
@@ -269,6 +280,7 @@ fn settle(
             relations::external::cancel_answered(tx, message, cancel, outcome)
         }
         Some(Body::StartScheduled(start)) => schedule::start_answered(tx, message, start, outcome),
+        // The senders of the remaining messages wait for no outcome.
         Some(Body::ReleaseChild(_) | Body::CloseChild(_) | Body::ChildClosed(_)) => Ok(()),
         Some(Body::StopScheduled(_) | Body::ScheduledClosed(_)) | None => Ok(()),
     };

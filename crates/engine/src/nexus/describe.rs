@@ -49,6 +49,7 @@ pub(crate) fn operation_info(record: NexusOperationRecord) -> PendingNexusOperat
     let start = record.start.unwrap_or_default();
     let cancellation_info = record.cancellation.map(|cancellation| {
         let attempts = cancellation.attempts.unwrap_or_default();
+        // The time of the request is shown only once the operation has started.
         NexusOperationCancellationInfo {
             requested_time: time(cancellation.requested_ns).filter(|_| record.started_ns != 0),
             state: cancellation_state(&attempts) as i32,

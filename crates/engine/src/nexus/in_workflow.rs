@@ -169,6 +169,7 @@ pub(crate) fn complete(
         named_run.is_none(),
         "nexus: completion for a run that is closed"
     );
+    // The empty run id means the current run.
     let mut run = named_run
         .map_or_else(|| open_run(tx, ""), |run| Ok(Some(run)))?
         .ok_or_else(already_completed)?;
@@ -230,6 +231,7 @@ fn record_progress(
                     record.started_ns,
                 );
             }
+            // The handler has answered the cancel request. The event's id is not needed.
             Progress::CancelAnswered(failure) => drop(run.add(tx, cancel_event(&record, failure))),
             Progress::Ended(end, links) => {
                 has_ended = true;
@@ -401,7 +403,7 @@ fn take_start(
     record.start = Some(once(State::Succeeded, at_ns));
 }
 
-/// Reapplies an event from behind a reset point that starts or ends an operation, if the new run waits for that.
+/// Reapplies an event from after a reset point that starts or ends an operation, if that is pending in the new run.
 pub(crate) fn reapply(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -429,6 +431,7 @@ pub(crate) fn reapply(
     };
 
     sometimes!("reset: event of a Nexus operation reapplied");
+    // Remove the operation's task rows and timer. After a start, `dispatch` adds those that the new state needs.
     of(run, &mut record).stop(tx);
     match start {
         Some(start) => {

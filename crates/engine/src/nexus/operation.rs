@@ -209,6 +209,8 @@ impl Operation<'_> {
     }
 
     /// Records the result of the leader's attempt to start or cancel the operation, and schedules what follows.
+    ///
+    /// Returns what the operation's owner must record, if anything. Refuses a stale or repeated result.
     pub(crate) fn end_attempt(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -232,6 +234,7 @@ impl Operation<'_> {
             self.end_cancel(tx, outcome)?
         };
 
+        // The record notes which handler gave the token, so that a cancellation never sends it to another one.
         if has_token && tx.has(features::TOKEN_SOURCES) {
             self.record.token_source.clone_from(&report.token_source);
         }
@@ -261,6 +264,7 @@ impl Operation<'_> {
                 State::Failed,
                 Some(timed_out((*kind).try_into().unwrap_or_default())),
             ),
+            // `Accepted` is no answer to a start.
             Outcome::Accepted(_) => return Err(malformed().into()),
         };
 
@@ -277,7 +281,8 @@ impl Operation<'_> {
             Outcome::Completed(result) => {
                 return Ok(Some(Progress::Ended(End::Completed(result), links)));
             }
-            // A history has one Started event. But only the new token can cancel a handler that was started again.
+            // A repair has repeated the start of a lost handler. The history gets no second Started event, but only the
+            // new token can cancel the operation.
             Outcome::Started(token) if self.record.started_ns != 0 => {
                 self.record.token = token;
                 return Ok(None);
@@ -295,7 +300,8 @@ impl Operation<'_> {
         Ok(Some(Progress::Ended(end, Vec::new())))
     }
 
-    /// Records the outcome of an attempt to cancel. Only the first final answer is progress.
+    /// Records the outcome of an attempt to cancel. Returns the answer to record, or `None` if the attempt is
+    /// retried or the cancellation was answered before.
     fn end_cancel(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -317,7 +323,7 @@ impl Operation<'_> {
             call.end(tx, attempts, state, failure.as_ref())
         });
 
-        // The state machines of SDKs accept one answer to a cancel request.
+        // The state machines of SDKs accept only one answer, and a recovery from quorum loss may repeat the call.
         let is_first_answer =
             state != State::BackingOff && !or_default(&self.record.cancellation).is_repeated;
         Ok(is_first_answer.then_some(Progress::CancelAnswered(failure)))
@@ -341,6 +347,7 @@ impl Operation<'_> {
         if self.record.started_ns == 0 {
             sometimes!("nexus: completion overtook the start");
             self.record.token.clone_from(&completion.token);
+            // The handler's start time counts, unless it is missing or in the future. `least` ignores a 0.
             self.record.started_ns = least(completion.started_ns.max(0), tx.now());
             progress.push(Progress::Started(outcome.links));
         }

@@ -13,7 +13,8 @@ use crate::state::run_clock;
 use crate::state::store::Fault;
 use crate::state::transaction::Transaction;
 
-/// Sets the sources of a rebuilt run's started operations. `base` is the run that was reset.
+/// Records for each started operation of a rebuilt run where its token came from, so that a cancellation sends the
+/// token only to the handler that gave it. `base` is the run that was reset, and `None` for an import.
 pub(crate) fn restore(
     tx: &mut Transaction<'_>,
     run: &Run,
@@ -40,7 +41,8 @@ pub(crate) fn restore(
         operation.token_source = if let Some(original) = original {
             original.token_source
         } else {
-            // A run's clock may have skipped time. The earlier reading is the safe one.
+            // The token is known only from the history, and is trusted if the endpoint has not changed since the start.
+            // A run's clock may have skipped time, so the earlier of the two readings is the safe one.
             let shard_ns = run_clock::shard_ns(&run.record, operation.started_ns);
             Some(NexusTokenSource {
                 source: Some(Source::HistoryNs(shard_ns.min(operation.started_ns))),

@@ -120,6 +120,7 @@ pub(crate) fn fail(
         return Ok(());
     }
 
+    // A callback without attempts is one whose delivery has not begun.
     let is_small = prost::Message::encoded_len(failure) <= failures::KEPT_SIZE_MAX;
     for record in callbacks::all(tx, run)?
         .into_iter()
@@ -140,6 +141,7 @@ pub(crate) fn fail(
         );
     }
 
+    // Schedule the deliveries.
     completed(tx, run, update_id)
 }
 

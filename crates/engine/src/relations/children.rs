@@ -198,7 +198,8 @@ pub(crate) fn start_of(
     }
 }
 
-/// Handles the outcome of a `StartChild` message: records the start or its failure in the parent, and releases a child that started.
+/// Handles the outcome of a `StartChild` message: records the start or its failure in the parent. A child that started
+/// is then *released*: it is told that it may run its first workflow task.
 pub(crate) fn start_answered(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
@@ -364,6 +365,7 @@ fn record_start(
     let event = Attributes::ChildWorkflowExecutionStartedEventAttributes(attributes);
 
     child.run_id = run_id.to_string();
+    // The start is answered, so the row no longer points to a message in the outbox.
     child.sequence = 0;
     child.started_event_id = run.add(tx, event).id();
     put(tx, run, child);

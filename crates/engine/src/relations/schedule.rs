@@ -32,6 +32,7 @@ pub(crate) fn report(
 
     let entity_id = by.entity_id.clone();
     let namespace_id = tx.entity.namespace_id.clone();
+    // A schedule has no history, so the address names no event.
     let to = Address {
         namespace_id: &namespace_id,
         workflow_id: &entity_id,

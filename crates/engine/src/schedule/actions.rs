@@ -35,7 +35,8 @@ const MILLI: i64 = 1_000_000;
 const AHEAD_MAX_MILLIS: i64 = 60_000;
 
 impl Schedule {
-    /// Starts what the overlap policies let start, and cancels or terminates what is running if they say so.
+    /// Works off the buffer of due actions: starts those that the overlap policies allow, and cancels or terminates the
+    /// running workflows if the policies say so.
     pub(super) fn work_off(&mut self, tx: &mut Transaction<'_>) -> ApplyResult<()> {
         if self.workflow().is_none() {
             self.record.buffered.clear();
@@ -46,7 +47,8 @@ impl Schedule {
             let mut decision = overlap::decide(buffered, self.is_running(), self.overlap_policy());
             self.record.buffered = decision.kept;
 
-            // Actions that run side by side start only as far as the window has room. The others stay in the buffer.
+            // The actions in `beside` have the policy `AllowAll`. The number of unanswered starts is limited, so the
+            // actions beyond that limit stay in the buffer.
             let room = self.room_for_starts(tx).min(decision.beside.len());
             sometimes!(
                 room < decision.beside.len(),
@@ -55,7 +57,8 @@ impl Schedule {
             self.record.buffered.extend(decision.beside.drain(room..));
             self.record.overlap_skipped += decision.skipped;
 
-            // A manual action is taken also if the schedule is paused or has no actions left.
+            // Only the action that starts `alone` is tracked: later ones may have to wait for its end. A trigger or
+            // backfill is manual, and is taken even if the schedule is paused or has no actions left.
             let mut was_any_refused = false;
             let alone = decision.alone.into_iter().map(|action| (action, true));
             for (action, tracked) in decision
@@ -104,7 +107,8 @@ impl Schedule {
             || self.record.starting.iter().any(|starting| starting.tracked)
     }
 
-    /// The time that a trigger stands for, which its workflow's id is made from: now, or the first millisecond that no other action has.
+    /// The nominal time of a trigger, which its workflow's id is made from. It is `now`, or the millisecond after the
+    /// last one that another action has taken, so that no two actions get the same id.
     pub(super) fn time_of_trigger(&self, tx: &Transaction<'_>, now: Timestamp) -> Timestamp {
         if !tx.has(features::EVERY_SCHEDULED_TIME) {
             return now;
@@ -177,6 +181,8 @@ impl Schedule {
     }
 
     /// Numbers an action, and sends the message that starts its workflow.
+    ///
+    /// An action is `tracked` if later ones may have to wait for it. Its workflow then reports its end to the schedule.
     fn start(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -223,6 +229,7 @@ impl Schedule {
     }
 
     /// The start request for an action. Its request id is made from `last_number`, which must be the action's number.
+    /// The action is `tracked` unless it runs side by side with others.
     fn request(
         &self,
         tx: &Transaction<'_>,
@@ -290,6 +297,7 @@ impl Schedule {
         let identity = self.identity(tx)?;
         let mut messages = Vec::new();
         for running in &mut self.record.running {
+            // The order is `Unspecified`, `Cancel`, `Terminate`.
             if running.stop() < stop {
                 running.stop = stop as i32;
                 let stop = stop as i32;
@@ -326,6 +334,7 @@ impl Schedule {
 
         self.record.action_count += 1;
         self.record.last_event_ns = now;
+        // An action is tracked if later ones may have to wait for it. Only those count as running.
         if starting.tracked {
             self.record.running.push(RunningAction {
                 number,
@@ -441,6 +450,8 @@ impl Schedule {
 }
 
 /// Starts the missing workflow of a started action again, as the same action and under the run id that is known.
+///
+/// It is a repair, for a workflow that was lost. The action must still be among the recent ones.
 pub(crate) fn start_again(tx: &mut Transaction<'_>, number: i64) -> ApplyResult<()> {
     let Some(mut schedule) = Schedule::find(tx)?.filter(|schedule| !schedule.is_closed()) else {
         return Ok(());
@@ -456,6 +467,7 @@ pub(crate) fn start_again(tx: &mut Transaction<'_>, number: i64) -> ApplyResult<
         return Ok(());
     };
 
+    // Only an action that the schedule waits for gets a return address, to report its end to.
     let tracked = schedule
         .record
         .running

@@ -60,6 +60,7 @@ pub(crate) fn fire(
     if schedule.has_expired(tx.now()) {
         schedule.close(tx)?;
     } else {
+        // Take the actions that are due, and set the timer again.
         schedule.go_on(tx)?;
     }
     schedule.save(tx);
@@ -73,10 +74,12 @@ impl Schedule {
         let missed_before = self.record.missed_catchup_window;
         let dropped_before = self.record.buffer_dropped;
 
+        // This bounds the work of one transition: the number of the spec's times that it looks at.
         let mut times_left = TIMES_MAX;
         self.buffer_due_actions(tx, &mut times_left);
         self.buffer_backfills(tx.now(), &mut times_left);
 
+        // Report the newly missed and dropped actions to the shard, one note for each.
         for _ in missed_before..self.record.missed_catchup_window {
             tx.note_schedule(ScheduleNote::MissedCatchupWindow);
         }
@@ -143,9 +146,12 @@ impl Schedule {
     }
 
     /// Buffers the spec's actions that are due, or counts them as missed. Each uses up one of `times_left`.
+    ///
+    /// `processed_ns` is the cursor: the time up to which actions have been handled.
     fn buffer_due_actions(&mut self, tx: &Transaction<'_>, times_left: &mut usize) {
         let now = tx.now();
         let catchup_ns = self.catchup_ns();
+        // `is_catching_up` holds further actions back while the buffer is nearly full, if all of them may start.
         while *times_left > 0 && self.may_act() && !self.is_catching_up(tx) {
             let Some(next) = self.next_after(self.record.processed_ns) else {
                 break;
@@ -219,6 +225,7 @@ impl Schedule {
     }
 
     /// Finds the last action whose nominal time is after `after_ns` and not after `until_ns`.
+    /// The result also has the cursor from which that action is the next one.
     pub(super) fn last_between(&self, after_ns: i64, until_ns: i64) -> Option<LastAction> {
         let first_after = |second: i64| {
             self.next_after(second.saturating_mul(SECOND))
@@ -320,7 +327,8 @@ impl Schedule {
     fn next_wakeup_ns(&self, tx: &Transaction<'_>) -> i64 {
         let now = tx.now();
 
-        // With the window of starts full, a timer for an overdue action would fire again and again. The next answer wakes the schedule instead.
+        // Only a limited number of starts may be unanswered. At that limit, a timer for an overdue action would fire
+        // again and again. The next answer wakes the schedule instead.
         let is_window_full = self.room_for_starts(tx) == 0;
         if is_window_full
             && let Some(next) = self.next_after(self.record.processed_ns)
@@ -341,6 +349,7 @@ impl Schedule {
             return next.actual.as_nanos();
         }
 
+        // A schedule with no next time and no action under way only waits to expire.
         if self.is_idle() { self.expiry_ns() } else { 0 }
     }
 

@@ -64,6 +64,7 @@ pub(crate) fn create(
     if let Some(patch) = &request.initial_patch {
         schedule.patch(tx, patch);
     }
+    // Take the actions that are due, and set the timer.
     schedule.go_on(tx)?;
 
     let reply = create_reply(&schedule);
@@ -84,12 +85,14 @@ pub(crate) fn update(
     if is_outdated {
         return Ok(empty());
     }
+    // A retry of an update that was applied changes nothing.
     if tx.has(features::JITTER_SURVIVES_CHANGES)
         && !requests::record_if_new(tx, &request.request_id)?
     {
         return Ok(empty());
     }
 
+    // An action is owed if its nominal time has come, but its jitter or its timer is still pending.
     let owed_before = schedule
         .owed_action(tx.now())
         .filter(|_| tx.has(features::JITTER_SURVIVES_CHANGES));

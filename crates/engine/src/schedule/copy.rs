@@ -65,6 +65,7 @@ pub(crate) fn put(tx: &mut Transaction<'_>, copy: &ScheduleCopy) -> ApplyResult<
     let mut schedule = Schedule::new(tx, record, definition);
     schedule.definition_changed = true;
     schedule.listed_changed = true;
+    // The schedule goes on with the action that the source would have taken next.
     schedule.record.processed_ns = initial_cursor(&schedule, copy.next_action_ns, tx.now());
     schedule.arm(tx, tx.now());
     schedule.save(tx);

@@ -68,6 +68,7 @@ pub(crate) fn start_workflow(
         Err(Stop::Refused(_)) => return Ok(done()),
         Err(broken) => return Err(broken),
         Ok(_) => {
+            // The start is not eager. `scheduled_by` is where the run reports its end, if the schedule waits for that.
             let mut run = start::new_run(tx, &request, id, false);
             run.record.scheduled_by = message.by.clone();
             run.make_current(tx);
@@ -155,7 +156,8 @@ pub(crate) fn start_answered(
 
     schedule.start_answered(tx.now(), start.number, run_id);
 
-    // A workflow that was lost cannot begin again, since another one has its id. Nothing will report its end.
+    // A start names a run id only if it begins a lost workflow again. If that has failed, as when another workflow has
+    // taken the id, nothing will report the action's end, so the schedule stops waiting for it.
     let was_lost = !start.run_id.is_empty();
     if was_lost && run_id.is_none() && tx.has(features::REPEATED_STARTS) {
         schedule.give_up(start.number);

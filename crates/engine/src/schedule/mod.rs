@@ -221,6 +221,7 @@ impl Schedule {
         attributes
             .indexed_fields
             .insert("TemporalSchedulePaused".into(), paused);
+        // `TemporalNamespaceDivision` marks the record as the system's, not a user's workflow.
         search_attributes::put_division(&mut attributes, DIVISION);
 
         VisibilityRecord {

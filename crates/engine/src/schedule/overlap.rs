@@ -19,6 +19,9 @@ pub(super) struct Decision {
 }
 
 /// Decides for each action, oldest first. `default` is the schedule's policy, which applies to actions without their own.
+///
+/// In the result, the actions in `beside` start whatever else runs, the one in `alone` starts because nothing runs, and
+/// those in `kept` stay in the buffer.
 pub(super) fn decide(
     buffered: Vec<BufferedAction>,
     is_running: bool,
@@ -59,6 +62,7 @@ pub(super) fn decide(
             }
             // The workflow to cancel or terminate has not started yet, so this action replaces it.
             Overlap::CancelOther | Overlap::TerminateOther => decision.alone = Some(action),
+            // The policy is `Skip`, or `BufferOne` with an action buffered already.
             _ => decision.skipped += 1,
         }
     }

@@ -224,6 +224,7 @@ impl ActivityRun {
         );
 
         self.record.transitions += 1;
+        // `listed` is the state that the stored visibility record shows.
         if self.listed != Some(self.listed_state()) && !self.record.is_deleted {
             tx.put_visibility(shown::visibility(&tx.entity, &self.record, &self.activity));
         }

@@ -84,6 +84,7 @@ fn use_existing(
         sometimes!("standalone activity: duplicate start answered");
         return Ok(Some(run.to_string()));
     }
+    // The empty run id means the current run.
     let Some(current) = ActivityRun::find(tx, "")? else {
         return Ok(None);
     };

@@ -38,6 +38,7 @@ pub(crate) fn start_polled(
     let record = &mut run.record;
     let activity = &mut run.activity;
     let poll = or_default(&command.poll);
+    // The queue must not be paused, and if it has a concurrency limit, the poll needs a permit.
     claims::check(tx, activity, command.permit)?;
     attempts::start(
         tx,
@@ -53,6 +54,7 @@ pub(crate) fn start_polled(
         instance_key: &poll.worker_instance_key,
         control_queue: "",
     };
+    // Record the permit and the worker that the attempt has. The task token is needed only with a control queue.
     claims::take(tx, record, activity, taker, None)?;
 
     // The token must identify this attempt. After a reset its number is no longer unique, and the shard's time may not have moved. So the

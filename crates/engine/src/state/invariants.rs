@@ -13,6 +13,7 @@ use crate::state::transaction::Transaction;
 
 /// Asserts the invariants of a run that is about to be saved. Each message says what would go wrong.
 pub(crate) fn check(tx: &Transaction<'_>, run: &Run) {
+    // An invariant that was broken before this entry passes, since a damaged row is no bug of the transition.
     let holds = |invariant: RunInvariant| is_preserved(tx, run, invariant);
 
     // Limits are checked against the counters, and a counter of 0 skips reading the rows.

@@ -339,6 +339,7 @@ impl Run {
     }
 
     /// Adds the next event to the open batch, or to a new one, and returns its id.
+    /// A batch is the events that are stored together in one row of history.
     ///
     /// `encode` must append the event to the batch and return the event's size.
     fn append(&mut self, tx: &Transaction<'_>, encode: impl FnOnce(&mut Vec<u8>) -> usize) -> i64 {
@@ -655,7 +656,8 @@ impl Run {
         self.save_uncounted(tx);
     }
 
-    /// Like [`Self::save`], for a change that does not count as a state transition.
+    /// Writes the run's new events, its record and what has changed of its details and visibility record. Unlike
+    /// [`Self::save`], it does not add to the run's count of state transitions.
     pub(crate) fn save_uncounted(mut self, tx: &mut Transaction<'_>) {
         // A speculative task lives in the leader's memory and is never persisted.
         if speculative::pending(&self).is_some() {

@@ -134,6 +134,7 @@ pub(crate) fn of(record: &RunRecord) -> (Behavior, Option<&Version>) {
 pub fn of_tasks(record: &RunRecord) -> Option<TaskVersioning> {
     let state = record.versioning.as_ref()?;
     let version = version(state).cloned();
+    // `updated_revision` is that of the routing by which a task for updates alone has moved the run.
     let revision = if version.is_some() {
         state.revision.max(state.updated_revision)
     } else {
@@ -243,8 +244,8 @@ impl WorkerVersioning {
 
 /// Applies a worker's report from a completed workflow task to the run.
 ///
-/// Returns whether waiting activities must be dispatched again: either a transition has ended,
-/// during which none could start, or the run's tasks now go to other workers.
+/// Returns whether waiting activities must be dispatched again: either the run's move to another version (a
+/// transition) has ended, during which none could start, or the run's tasks now go to other workers.
 pub(crate) fn complete(tx: &Transaction<'_>, run: &mut Run, reported: &WorkerVersioning) -> bool {
     if run.record.versioning.is_none() && reported.is_empty() {
         return false;
@@ -320,8 +321,8 @@ pub(crate) fn begin_transition(run: &mut Run, to: Option<Version>, target: Optio
 /// Sets or removes an operator's override. Returns whether the routing of the run's tasks has
 /// changed.
 ///
-/// During a transition the effective version and behaviour do not depend on the override, so it
-/// takes effect only when the transition has ended.
+/// While the run moves to another version (a transition), the effective version and behaviour do not depend on the
+/// override, so it takes effect only when that move has ended.
 pub(crate) fn set_override(run: &mut Run, new_override: Option<&VersioningOverride>) -> bool {
     let routing_before = of_tasks(&run.record);
     let state = run.record.versioning.get_or_insert_default();
@@ -354,6 +355,8 @@ pub(crate) fn set_override(run: &mut Run, new_override: Option<&VersioningOverri
 /// `target` is where the run's task queue sends new workflows of its id, if that is known. A pinned
 /// run is notified while that is not its own version. If it then continues as new on the old
 /// version, it has *declined* the target, and the next run is notified only of later revisions.
+///
+/// `state.told` is the target of which the run's workers are notified.
 pub(crate) fn observe_target(state: &mut RunVersioning, target: Option<&QueueTarget>) {
     if behavior(state) == Behavior::Unspecified {
         return;

@@ -40,6 +40,7 @@ pub(crate) fn show(
     let mut attributes = before.clone();
 
     let state = run.record.versioning.clone().unwrap_or_default();
+    // The settled behaviour and version leave out a move to another version that is still under way.
     let behavior = settled_behavior(&state);
     let version = settled_version(&state);
     let deployment_name =
@@ -59,6 +60,7 @@ pub(crate) fn show(
     if let Some(used_version) = used_version {
         let mut versions = read_list(&attributes, USED_VERSIONS);
         versions.push(version_text(used_version));
+        // If the list is too large, its oldest items are dropped. The 0 exempts none of them.
         set_list(&mut attributes, USED_VERSIONS, distinct(versions), 0);
     }
 
@@ -87,6 +89,7 @@ fn update_build_ids(
         Behavior::Pinned => vec![format!("{PINNED_PREFIX}{version_name}")],
         Behavior::AutoUpgrade => Vec::new(),
     };
+    // The marker stays even if the list is too large, and its oldest builds are dropped.
     let marker_count = items.len();
     items.extend(distinct(builds));
     set_list(attributes, BUILD_IDS, items, marker_count);

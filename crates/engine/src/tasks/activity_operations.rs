@@ -473,6 +473,7 @@ pub(crate) fn adjusted(
     };
     spec.check(tx).map_err(Error::InvalidArgument)?;
 
+    // The 0 stands for no run timeout.
     let timeouts = timeouts.normalised(0);
     options.schedule_to_close_timeout = duration(timeouts.schedule_to_close);
     options.schedule_to_start_timeout = duration(timeouts.schedule_to_start);

@@ -64,6 +64,8 @@ pub struct Taker<'a> {
 
 /// Starts a scheduled speculative task, and returns what its worker is sent. It changes only `task`,
 /// and needs no log entry.
+///
+/// A speculative task only carries updates, and lives in the leader's memory until its events must be written.
 pub fn start(
     entity: &EntityKey,
     record: &RunRecord,
@@ -77,6 +79,7 @@ pub fn start(
         "two workers would have the task"
     );
 
+    // The task was meant for the sticky worker, but another one has taken it.
     task.left_sticky = task.sticky && !taker.sticky;
     task.started_event_id = task.scheduled_event_id + 1;
     let starter = Starter {
@@ -88,8 +91,8 @@ pub fn start(
     };
     workflow_task::record_start(record, task, &starter, run_time(record, now), limits);
 
-    // The run cannot be changed here, so this works on a copy. The task keeps the target, which is
-    // applied to the run if the task's events are written.
+    // The target is the version to which the task queue routes new workflows. The run cannot be changed here, so this
+    // works on a copy. The task keeps the target, which is applied to the run if the task's events are written.
     if let Some(mut versioning) = record.versioning.clone() {
         run_version::observe_target(&mut versioning, taker.target);
         task.target_changed = run_version::is_target_changed(&versioning);

@@ -135,6 +135,8 @@ pub(crate) fn schedule(
 
 /// Like [`schedule`], but adds no task row. The caller must start or dispatch the task in the same
 /// transition.
+///
+/// If the task continues a streak of heartbeats, `streak_start_ns` is when that began. Otherwise it is 0.
 pub(crate) fn schedule_undispatched(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -161,7 +163,7 @@ pub(crate) fn schedule_undispatched(
         let event = scheduled_event(&run.record, &task);
         run.write(tx, event)
     } else {
-        // A transient task only foresees the id of its event.
+        // A retry is transient: its Scheduled event is written only when it completes, and is expected to get this id.
         run.record.next_event_id
     };
     run.record.workflow_task = Some(task);
@@ -444,7 +446,8 @@ pub(crate) fn start_polled(
 
 /// Starts the pending task, arms its start-to-close timeout, and returns what its worker is sent.
 ///
-/// The Started event of a normal task is written. That of a transient one is only foreseen.
+/// A first attempt is *normal*, and its Started event is written. A retry is *transient*: the ids of its events are
+/// only foreseen, and the events are written when it completes.
 pub(crate) fn start(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -467,12 +470,14 @@ pub(crate) fn start(
         run.record.next_task_attempt = 1;
     }
 
+    // A pinned run is notified if its task queue now routes new workflows to another version.
     if let Some(versioning) = run.record.versioning.as_mut() {
         run_version::observe_target(versioning, starter.target);
         task.target_changed = run_version::is_target_changed(versioning);
     }
     let limits = &tx.context.limits;
     record_start(&run.record, &mut task, starter, tx.now(), limits);
+    // The worker now sees any updates that a reset has reapplied.
     updates::mark_seen(run);
 
     if task.attempt == 1 {
@@ -575,6 +580,7 @@ pub(crate) fn describe_task(
     } else {
         1
     };
+    // The events of a transient or speculative task are not in history yet, and come in `unwritten_events`.
     let next_event_id = if is_written(task) {
         task.started_event_id + 1
     } else {
@@ -682,7 +688,7 @@ pub(crate) fn write_start(
         return;
     }
 
-    // A speculative task started without changing the run, so that is made up for now.
+    // A speculative task started without changing the run, so the target version that it saw is applied now.
     if task.speculative_id != 0
         && let Some(versioning) = run.record.versioning.as_mut()
     {
@@ -770,7 +776,7 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, run: &mut Run, failure: TaskFailure
     };
 
     if task.attempt == 1 {
-        // A speculative task has no events yet.
+        // A speculative task has no events yet. `None` says that they name no build of the worker.
         write_start(tx, run, &mut task, &failure.identity, None);
 
         let attributes = WorkflowTaskFailedEventAttributes {
@@ -882,7 +888,7 @@ pub(crate) fn end_timed_out(tx: &mut Transaction<'_>, run: &mut Run, task: &Work
     }
 }
 
-/// Writes the TimedOut event of a task, unless the task is transient.
+/// Writes the TimedOut event of a task, unless the task is transient: a retry, which has no events in history.
 pub(crate) fn write_time_out(
     tx: &Transaction<'_>,
     run: &mut Run,

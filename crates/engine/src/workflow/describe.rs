@@ -83,6 +83,7 @@ pub fn describe(
 /// The deprecated version string of unversioned workers.
 const NO_VERSION: &str = "__unversioned__";
 
+/// Builds the description of a run, with all that is pending in it. An empty `run_id` means the current run.
 fn response(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<DescribeWorkflowExecutionResponse> {
     let run = Run::load(tx, run_id)?;
     let started = lifecycle::started_attributes(tx, &run)?;
@@ -137,6 +138,7 @@ fn execution(workflow_id: &str, run_id: &str) -> Option<WorkflowExecution> {
     })
 }
 
+/// The part of a description that sums up the run: its ids, status, times, sizes, relatives and versioning.
 #[allow(deprecated)]
 fn execution_info(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionInfo {
     let record = &run.record;
@@ -251,6 +253,7 @@ fn task_info(task: &WorkflowTaskRecord) -> PendingWorkflowTaskInfo {
     }
 }
 
+/// What a description shows of a pending activity. During a backoff, its scheduled time is that of the next attempt.
 #[allow(deprecated)]
 fn activity_info(run: &Run, activity: &ActivityRecord) -> PendingActivityInfo {
     let mut info = PendingActivityInfo {
@@ -363,6 +366,8 @@ fn child_info(child: ChildRecord) -> PendingChildExecutionInfo {
     }
 }
 
+/// The extended part of a description: the run's deadlines, reset, pause and time skipping, and the request ids that
+/// are attached to it.
 fn extended_info(tx: &Transaction<'_>, run: &Run) -> Result<WorkflowExecutionExtendedInfo, Fault> {
     let record = &run.record;
     Ok(WorkflowExecutionExtendedInfo {

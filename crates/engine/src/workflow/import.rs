@@ -66,9 +66,11 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Appl
     }
     let children: Vec<ChildRecord> = replayed.children.values().cloned().collect();
     let mut run = reset::store(tx, replayed)?;
+    // Record where the tokens of started Nexus operations came from. Unlike a reset, an import has no base run.
     token_sources::restore(tx, &run, None)?;
 
     run.make_current(tx);
+    // Each pending child is asked to report its close to the new run.
     for child in &children {
         children::ask(tx, &run, child);
     }

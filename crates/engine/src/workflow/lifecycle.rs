@@ -116,6 +116,7 @@ pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
     let mut run = Run::new(id, record, details);
     begin_on_version(tx, &mut run, &attributes);
     if tx.has(features::NEXUS) {
+        // These callbacks come with the start, so they have no id of an attaching request.
         let records = callbacks::records(&attributes.completion_callbacks, "", now);
         callbacks::add(tx, &mut run, records);
     }
@@ -295,13 +296,14 @@ pub(crate) fn close(
     remove_tasks_and_timers(tx, run)?;
     external::drop_pending(tx, run, closure.is_superseded)?;
 
-    // The parent close policies do not apply to a superseded run, since the workflow goes on.
+    // The parent close policies do not apply to a run that a reset supersedes, since the workflow goes on.
     if closure.is_superseded {
         children::withdraw_starts(tx, run)?;
     } else {
         children::leave(tx, run)?;
     }
 
+    // There is an outcome to report only if no other run takes this one's place.
     if let Some(outcome) = closure.report {
         report::end(tx, run, outcome);
         callbacks::deliver(tx, run)?;
@@ -357,6 +359,7 @@ pub(crate) fn remove_tasks_and_timers(
         tx.remove_timer(timer(tx, run, timer_row::Kind::RunTimeout, due_ns));
         run.record.run_timer_ns = 0;
     }
+    // A run that skips time may have a timer for the target of its fast-forward. The time 0 removes it.
     if let Some(mut clock) = run.record.clock.take() {
         time_skipping::arm_target(tx, run, &mut clock, 0);
         run.record.clock = Some(clock);
@@ -626,6 +629,7 @@ pub(crate) fn begin_successor(
 
     let mut next = create(tx, new);
     next.record.scheduled_by = run.record.scheduled_by.clone();
+    // An orphan is a child that its parent has forgotten in a quorum loss, and may adopt again.
     if run.details(tx).is_orphan {
         next.details_mut(tx).is_orphan = true;
     }
@@ -666,6 +670,7 @@ pub(crate) fn after_failure(
             Ok((RetryState::InProgress, Some(next)))
         }
         Decision::Stop(retry_state) => {
+            // A failed run has no result to pass on.
             let next = after_cron(tx, run, None, Some(failure.clone()))?;
             Ok((retry_state, next))
         }

@@ -183,6 +183,7 @@ pub(crate) fn apply_event(
     }
 
     let must_reroute = run_version::set_override(run, new_override.as_ref());
+    // No worker has completed a task here, so there is no version or build to add to those that the run has used.
     version_attributes::show(tx, run, None, "");
     must_reroute
 }

@@ -51,6 +51,7 @@ pub(crate) fn pause(
         Attributes::WorkflowExecutionPausedEventAttributes(attributes),
     );
 
+    // The activities leave their queues, and keep only their schedule-to-close timeout.
     change_unstarted_activities(tx, &run, |tx, run, activity| {
         activities::withdraw(tx, run, activity);
         activities::arm(tx, run, activity);

@@ -210,6 +210,7 @@ impl ReplayState {
                     stamp: completed.worker_version.as_ref(),
                     checksum: &completed.binary_checksum,
                 };
+                // The result asks to dispatch activities again, and replay has dispatched none.
                 worker_build::record(tx, &mut self.run, worker, at_ns, event_id);
                 self.run.record.last_completed_started_event_id = completed.started_event_id;
             }
@@ -229,6 +230,7 @@ impl ReplayState {
                 if timed_out.timeout_type() == TimeoutType::ScheduleToStart {
                     record.workflow_task = None;
                 } else {
+                    // A timeout is stored as a failure without a cause.
                     record_failed_task(record, Cause::Unspecified, at_ns);
                 }
             }

@@ -90,7 +90,8 @@ pub(crate) fn reset(
         .callbacks
         .extend(callbacks::of_workflow(tx, &base)?);
 
-    // The children that the new run waits for report to another run. They find this one by that link.
+    // The children that the new run waits for still report to an earlier run. Their reports are also passed along these
+    // links, back from the current run, so that each run which waits for a child hears of its close.
     if tx.has(features::CLOSES_REACH_RESET_RUNS)
         && let Some(execution) = tx.execution()?
     {
@@ -108,6 +109,7 @@ pub(crate) fn reset(
         base.id.to_string(),
         &request.reason,
     );
+    // Add the outcomes that the base run got later for children and messages that were pending at the reset point.
     catch_up(tx, &mut replayed, base.id)?;
     link_base(tx, base.id, id)?;
 
@@ -116,6 +118,7 @@ pub(crate) fn reset(
     }
     let mut run = store(tx, replayed)?;
 
+    // Reapply later signals and updates. The callbacks of an update that is not reapplied get a failure.
     reapply(tx, &mut run, base.id, request)?;
     token_sources::restore(tx, &run, Some(base.id))?;
     update_callbacks::fail_dropped(tx, &mut run)?;
@@ -336,6 +339,7 @@ pub(crate) fn store(tx: &mut Transaction<'_>, replayed: ReplayState) -> ApplyRes
             in_workflow::add(tx, &mut run, operation);
         }
         callbacks::add_distinct(tx, &mut run, replayed.callbacks);
+        // Schedule the callbacks of updates that are complete in the history.
         update_callbacks::settle(tx, &mut run)?;
     }
 
@@ -405,6 +409,7 @@ pub(crate) fn fail_task(
 
     run.record.failed_tasks = run.record.failed_tasks.saturating_add(1);
     run.record.set_last_task_failure(Cause::ResetWorkflow);
+    // After repeated failures this sets the search attribute `TemporalReportedProblems`.
     workflow_task::report(tx, run);
 }
 

@@ -14,7 +14,8 @@ use crate::state::run::Run;
 use crate::state::store::{Fault, Row, Table};
 use crate::state::transaction::{Transaction, decode, details_row};
 
-/// Hides the run's activities, timers and requests to other workflows from closing, and replaces or deletes the rows that do not decode.
+/// Prepares a run for termination by force, which must succeed even if its rows are damaged. Its timers and requests to
+/// other workflows are deleted, its activities are hidden, and rows that do not decode are replaced or deleted.
 ///
 /// Returns the number of its activities. The caller restores that count after closing, because a closed run still shows them.
 pub(crate) fn strip(tx: &mut Transaction<'_>, run: &mut Run) -> Result<i64, Fault> {

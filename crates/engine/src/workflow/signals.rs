@@ -53,6 +53,7 @@ pub(crate) fn signal(
     let execution = or_default(&request.workflow_execution);
     let mut run = Run::load(tx, &execution.run_id)?;
 
+    // A retry is answered first. Without a run id, an earlier run of the workflow may have received the signal.
     let accepts_any_run = execution.run_id.is_empty();
     if let Some(receiver) = taker(tx, &run, &request.request_id, accepts_any_run)? {
         sometimes!("signal: duplicate request ignored");
@@ -193,6 +194,7 @@ pub(crate) fn signal_with_start(
     .normalized();
 
     let id = tx.new_run_id();
+    // A retry is answered with the run that received its signal. `false` says that this call has started no run.
     if let Some(run) = earlier_receiver(tx, &request.request_id)? {
         return Ok(signal_with_start_reply(tx, &run, request, false));
     }
@@ -302,6 +304,7 @@ fn create_run(
         ..StartWorkflowExecutionRequest::default()
     };
 
+    // A signal-with-start is never eager.
     let run = start::new_run(tx, &start, id, false);
     run.make_current(tx);
     run

@@ -102,6 +102,7 @@ pub(crate) fn start_workflow(
     let mut eager_task = None;
     if is_eager {
         // The caller's own worker gets the first task with the reply, so the task bypasses its queue.
+        // It continues no streak of heartbeats, hence the 0.
         workflow_task::schedule_undispatched(tx, &mut run, 0)?;
         let starter = Starter {
             identity: &request.identity,

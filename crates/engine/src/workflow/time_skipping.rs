@@ -25,6 +25,8 @@ use crate::tasks::activities::is_backing_off;
 use crate::{ApplyResult, Context, Error, Stop};
 
 /// Skips time in each idle run that this command saved with a clock of its own, and updates the run's fast-forward timer.
+///
+/// A fast-forward skips time up to a target, at which skipping is disabled.
 pub(crate) fn skip_idle(tx: &mut Transaction<'_>) -> ApplyResult<()> {
     for id in std::mem::take(&mut tx.clocked) {
         let Some(mut run) = Run::find(tx, id)?.filter(Run::is_open) else {
@@ -42,6 +44,7 @@ pub(crate) fn skip_idle(tx: &mut Transaction<'_>) -> ApplyResult<()> {
         }
 
         // A skip that reaches the fast-forward's target disables skipping, so this is tested again.
+        // A time of 0 removes the timer.
         let target_ns = if is_enabled(&clock) {
             clock.target_ns
         } else {
@@ -55,7 +58,7 @@ pub(crate) fn skip_idle(tx: &mut Transaction<'_>) -> ApplyResult<()> {
         }
     }
 
-    // Saving has listed the runs again, but each skips only once.
+    // Saving has added the runs to `clocked` again, but each skips only once.
     tx.clocked.clear();
     Ok(())
 }
@@ -243,6 +246,7 @@ fn progress(run: &Run, id: &str) -> Response {
             "the execution ended before the fast-forward completed",
         )
     } else if is_enabled(&clock) {
+        // The fast-forward is still under way.
         (Polled::PollTimeout, "")
     } else {
         (

@@ -130,6 +130,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 row: Some(Row::Access(settings)),
             };
             match self.0.service.put_access(put).await {
+                // `Aborted` means that another change came first.
                 Err(Error::Aborted(_)) if attempts_left > 0 => {}
                 answer => return Ok(answer.map(|_| before)?),
             }

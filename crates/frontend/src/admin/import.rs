@@ -42,10 +42,13 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 
         let mut events = request.history.unwrap_or_default().events;
         if let Some(first) = events.first_mut() {
+            // The first event may refer to a namespace and to routing revisions of the old cluster.
             adapt_start(first, &namespace);
         }
+        // A Nexus operation token in the history could be forged, to cancel what the caller has no right to cancel.
         self.mark_untrusted_tokens(caller, &mut events);
 
+        // Validate the history. The result is the children that the workflow still waits for.
         let children = mainstay_engine::check_past(&workflow_id, &events)?;
         if !request.accept_lost_children && fork.is_none() {
             for child in children {
@@ -61,6 +64,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             terminate_running,
             fork,
         });
+        // The command names the caller as its principal, unless the caller is anonymous.
         let on_behalf_of_caller = self.0.on_behalf_of(caller);
         let frontend = on_behalf_of_caller.as_ref().unwrap_or(&self.0);
         match frontend.execute(&namespace, &workflow_id, op).await?.reply {
@@ -140,7 +144,8 @@ pub(super) fn adapt_start(first: &mut Bytes, namespace: &Namespace) {
             .clone_from(&namespace.id);
     }
 
-    // Routing revisions count from 1 in this cluster, and a run ignores all below its own.
+    // Routing revisions count from 1 again in this cluster. A run ignores those below the one it has seen, so the old
+    // cluster's numbers are cleared.
     if let Some(inherited) = &mut started.inherited_auto_upgrade_info {
         inherited.source_deployment_revision_number = 0;
     }

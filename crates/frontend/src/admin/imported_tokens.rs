@@ -16,7 +16,8 @@ use prost::Message;
 use super::Admin;
 
 impl<R: Runtime, S: Service> Admin<R, S> {
-    /// Marks the operation tokens that would let the importer cancel what it could not cancel directly.
+    /// Marks the Nexus operation tokens that would let the importer cancel what it could not cancel directly. A handler
+    /// cancels whichever workflow a token names, so a marked token is never sent to it.
     ///
     /// Operations that have ended are marked too, since a reset makes them pending again.
     pub(super) fn mark_untrusted_tokens(&self, importer: &Caller, events: &mut [Bytes]) {
@@ -32,7 +33,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 continue;
             };
 
-            // A start in the future would vouch for its token also after the endpoint has changed.
+            // An imported token is sent only if its endpoint has not changed since the Started event. With a time in
+            // the future, it would pass that test even after a change.
             let is_in_future = time_ns(event.event_time.as_ref()) > R::wall_clock().as_nanos();
             match &mut event.attributes {
                 Some(Attributes::NexusOperationScheduledEventAttributes(scheduled))

@@ -64,9 +64,9 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let record = self.put_key(record).await?;
         self.0.audit_key(&record);
 
-        // A deletion of the namespace that is logged after the key ends the key's grant. One that was logged before it
-        // has ended the maker's, and this node knows that by now. The secret is then never shown, so the key is
-        // useless even if its revocation fails.
+        // Check the caller's rights again, in case a namespace was deleted meanwhile. A deletion that is logged after
+        // the new key ends that key's grant by itself. An earlier one has ended only the caller's grant, which this
+        // node knows by now. The secret is then never shown, so the key is useless even if its revocation fails.
         let maker = with_current_grants(&self.0.service.access(), caller);
         if let Err(denial) = may_grant(&maker, &grants) {
             let revoked = KeyRecord {
@@ -193,6 +193,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 
             attempts_left -= 1;
             match self.put_key(record).await {
+                // `Aborted` means that another change came first.
                 Err(Refusal::Error(Error::Aborted(_))) if attempts_left > 0 => {}
                 answer => return answer,
             }
@@ -240,6 +241,7 @@ fn find_key(access: &Access, caller: &Caller, named: &str) -> CallResult<KeyReco
     };
     match candidate {
         Some(record) if may_manage(&caller, record) => Ok(record.as_ref().clone()),
+        // The client sees the error of a missing key, and the audit log records a denial.
         Some(_) => Err(Refusal::Concealed(Box::new(missing()))),
         None => Err(missing().into()),
     }

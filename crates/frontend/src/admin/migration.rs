@@ -124,7 +124,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let mut copy = r.copy.unwrap_or_default();
         let mut entity = r.workflow_id;
 
-        // Catch up only if this node's copy of the namespace does not know of the copy's pass yet.
+        // A migration copies in numbered passes. This node catches up on changes of namespaces only if it does not know
+        // of the copy's pass yet.
         let is_current = |known: &Namespace| {
             known.id == r.namespace_id
                 && known
@@ -156,6 +157,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 self.link_schedule(&namespace, copy.pass, &entity, copied)
                     .await?;
             }
+            // Links to a schedule are made by `link_schedule`, and never come from a client.
             Some(Change::ScheduledBy(_)) | None => {
                 return Err(invalid("copy must have run, removed_run_id or schedule"));
             }

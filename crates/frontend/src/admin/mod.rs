@@ -47,6 +47,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let mut audit = self.0.begin_audit(&method.policy, &origin, &about);
         let answer = match self.0.authorize(&method.policy, &origin, &*request) {
             Ok(()) => {
+                // If the audit event has a subject, the handler gets a frontend through which it can add to the event.
                 let audited = self
                     .0
                     .with_audit(&about)

@@ -128,12 +128,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .unwrap_or_default();
 
         let reason = match ending {
+            // Failed authentications are audited elsewhere, so this caller has lost its authorization during the call.
             Ending::Refused(Refusal::Unauthorized) => Some(REVOKED.to_owned()),
             Ending::Refused(refusal) => Some(without_secrets(status_of(refusal).message())),
             Ending::Done | Ending::Abandoned => None,
         };
         let is_denied = matches!(ending, Ending::Refused(refusal) if is_denial(refusal));
 
+        // A request that stops work, such as a start that terminates the running workflow, is audited as destructive.
         let kind = if subject.stops_work {
             MethodKind::Change
         } else {

@@ -188,8 +188,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .await
     }
 
-    /// The common part of [`Self::authenticate`] and [`Self::authenticate_route`]. `is_public` says
-    /// whether a method of a service may be called without credentials.
+    /// Identifies the caller of a request, charges its rate limit, and adds it to the request's extensions. A call
+    /// without credentials passes if authentication is optional, or if `is_public` says so of its service and method.
+    ///
+    /// It is the common part of [`Self::authenticate`] and [`Self::authenticate_route`].
     async fn authenticate_as(
         &self,
         service: &str,
@@ -208,8 +210,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             request.extensions_mut().insert(client);
         }
 
-        // Read the epochs first, so that a change during authentication wakes the waiting call.
+        // The epochs count changes of the API keys and of the authenticator's rules. They are read first, so that a
+        // change during authentication wakes the waiting call.
         let epochs = policy::is_long_running(method).then(|| self.all_epochs());
+        // Diagnostic methods accept the keys that this node last knew, so that they work without a quorum.
         let credentials = Credentials {
             may_be_stale: policy::is_diagnostic(method),
             ..Credentials::with(request)
@@ -251,6 +255,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             Ok(None) | Err(AuthError::Unavailable(_)) if is_public(service, method) => Ok(()),
             Ok(None) => Err(self.reject(service, method, request, client, &why_anonymous(request))),
             Err(AuthError::Unavailable(reason)) => {
+                // The warning is rate-limited.
                 if self.auth.logged.take(now) {
                     tracing::warn!(
                         component = "frontend",
@@ -311,6 +316,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         let authenticator = self.config.auth.authenticator.as_ref();
         if let Some(value) = credentials_of(credentials.authorization, authenticator.is_some()) {
+            // An entry counts only if the API keys or the authenticator have not changed since it was made.
             let epochs = self.epochs(value);
             let entry = match connection.and_then(|connection| connection.get(value, epochs, now)) {
                 Some(entry) => entry,
@@ -424,7 +430,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         let value = value.as_bytes();
 
-        // Read the epochs first, so that a change during verification invalidates the entry.
+        // The epochs count changes of the API keys and of the authenticator's rules. They are read first, so that a
+        // change during verification invalidates the entry.
         let epochs = self.epochs(value);
         let verified = match Bearer::of(value) {
             Bearer::Key(text) => {
@@ -469,6 +476,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// Verifies an API key: against this node's replica of the keys and, if that does not know the
     /// key or its secret, against the authenticator and then the cluster's newest keys.
+    ///
+    /// With `may_be_stale`, a key is accepted even if this node cannot rule out that it was revoked.
     async fn verify_api_key(
         &self,
         text: &str,
@@ -541,6 +550,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         count_failure(service, method);
 
         let now = R::wall_clock();
+        // The warning is rate-limited.
         if self.auth.logged.take(now) {
             let from = address
                 .map(|address| address.to_string())

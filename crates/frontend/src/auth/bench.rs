@@ -26,6 +26,7 @@ mod fake;
 
 const CALLS: u32 = 100_000;
 
+/// Times the cache lookup and the authorization of a call whose API key has been verified once.
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "a test measures real time")]
 async fn a_cached_key_costs_little() {

@@ -106,12 +106,14 @@ pub(super) const fn is_limited(method: &str) -> bool {
     !begins_with_any(method, &WORKER_RESPONSES)
 }
 
-/// Classifies a method. Key management needs only authentication here, but changes who may do what.
+/// The audit class of a method, from the rights that it needs. A method that needs the right to write is still a
+/// `Change` if it destroys data, stops work or routes tasks.
 pub(super) const fn kind_of(needs: Needs, method: &str) -> MethodKind {
     match needs {
         _ if begins_with_any(method, &["ListKeys", "WhoAmI", "ServerReflectionInfo"]) => {
             MethodKind::Read
         }
+        // Key management needs only authentication here, but changes who may do what.
         Needs::Credentials => MethodKind::Change,
         Needs::Nothing | Needs::AnyRole => MethodKind::Read,
         Needs::Namespace(any_of) | Needs::Cluster(any_of) => {

@@ -55,7 +55,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
-    /// Waits until an epoch advances or the credentials expire.
+    /// Waits until a long-running call must be authorized again: the API keys or the authenticator have changed since
+    /// the given epochs, or the credentials expire at `until`.
     async fn until_changed(
         &self,
         (keys_epoch, authenticator_epoch): Epochs,
@@ -70,6 +71,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         let expired = async {
             let time_left = until.map(|until| span(R::wall_clock(), until));
+            // No call waits as long as `WAIT_MAX`. The grace period lets a long poll return empty before it would fail.
             match time_left.filter(|left| *left < WAIT_MAX.get()) {
                 Some(left) => R::sleep(left + GRACE.get()).await,
                 None => pending().await,

@@ -104,6 +104,7 @@ pub(crate) fn start(
     }
 
     // The conflict policy decides about an open run, and the reuse policy about a closed one.
+    // The empty run id means the current run.
     if let Some(current) = find(tx, "")? {
         let is_open = current.status() == Status::Running;
         if is_open && request.id_conflict_policy() == Conflict::UseExisting {

@@ -38,6 +38,7 @@ pub(super) fn visibility(
 ) -> VisibilityRecord {
     let operation = or_default(&record.operation);
     let mut attributes = record.search_attributes.clone().unwrap_or_default();
+    // `TemporalNamespaceDivision` marks the row as the system's, not a user's workflow.
     put_division(&mut attributes, OWN_DIVISION);
     let is_closed = record.close_ns != 0;
 

@@ -307,6 +307,7 @@ pub(crate) fn start(
     withdraw(tx, home, activity);
 
     activity.started_ns = tx.now();
+    // The flag is only for an attempt that started at the source of a migration.
     activity.is_imported = false;
     activity.identity = identity.to_string();
     activity.last_worker_identity = identity.to_string();
@@ -328,7 +329,7 @@ pub(crate) fn is_current(activity: &ActivityRecord, token: &TaskToken) -> bool {
 }
 
 /// The token and the poll response of a started attempt, with the fields that all activities have.
-/// The activity's home adds the rest.
+/// The activity's home, which is its workflow's run or its standalone run, adds the rest.
 pub(crate) fn describe_started(
     tx: &Transaction<'_>,
     home: &dyn Home,

@@ -68,6 +68,9 @@ pub(crate) struct Taker<'a> {
 
 /// Adds the claims of an attempt that has just started, and stores how to reach its worker for a
 /// cancellation. `token` is the task token that the worker gets.
+///
+/// The claims are rows of the task index: one for its permit under a queue's concurrency limit, and one by which the
+/// attempt is found if its worker is lost.
 pub(crate) fn take(
     tx: &mut Transaction<'_>,
     home: &dyn Home,
@@ -120,7 +123,8 @@ pub(crate) fn take(
     Ok(())
 }
 
-/// Removes the claims of an attempt that has ended. It is safe to call if none was running.
+/// Removes the claims of an attempt that has ended: the rows of the task index for its concurrency permit and for its
+/// worker. It is safe to call if no attempt was running.
 pub(crate) fn release(tx: &mut Transaction<'_>, activity: &mut ActivityRecord) {
     let row = |tx: &Transaction<'_>, kind: Kind, task_queue, sequence| TaskRow {
         kind: kind as i32,

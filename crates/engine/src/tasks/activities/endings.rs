@@ -55,7 +55,8 @@ pub(crate) fn fail(
         Decision::Stop(state) => state,
     };
 
-    // Temporal reports such a timeout as a timeout, also if it comes from the worker.
+    // A schedule-to-start or schedule-to-close timeout is never retried. Temporal gives it the retry state `Timeout`
+    // even if the worker reported it as a failure.
     if state == RetryState::NonRetryableFailure
         && is_schedule_timeout(&failure)
         && !is_standalone(activity)

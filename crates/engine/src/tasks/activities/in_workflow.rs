@@ -69,6 +69,7 @@ fn gone() -> Error {
 pub(crate) fn put(tx: &mut Transaction<'_>, run: &Run, activity: &ActivityRecord) {
     let row = numbered(Table::Activity, run.id, activity.scheduled_event_id);
 
+    // An invariant that the stored record had broken already passes, since that is no bug of this write.
     let holds = |invariant: fn(&ActivityRecord) -> bool| {
         is_preserved_by_write(tx, &row, activity, invariant)
     };
@@ -199,6 +200,7 @@ pub(crate) fn start_polled(
         TaskLookup::Gone => return Err(gone().into()),
     }
 
+    // The queue must not be paused, and if it has a concurrency limit, the poll needs a permit.
     claims::check(tx, &activity, command.permit)?;
     if pause_by_rule(tx, &mut run, &mut activity)? {
         run.save(tx);
@@ -208,7 +210,7 @@ pub(crate) fn start_polled(
 
     let poll = or_default(&command.poll);
     if tx.has(features::WORKFLOW_VERSIONS) {
-        // No activity starts during a transition. They are dispatched again when it ends.
+        // No activity starts while the run moves to another version. They are dispatched again when it has moved.
         if run_version::is_in_transition(&run) {
             return Err(gone().into());
         }
@@ -394,6 +396,8 @@ struct Closer<'a> {
 
 /// Adds the Started event of an activity that closes, with the time at which its attempt started.
 /// Returns the event's id, or 0 if it is buffered.
+///
+/// `closer` is the worker or client that has reported the close.
 fn write_started(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -550,6 +554,7 @@ pub(crate) fn heartbeat(
         activity.last_worker_identity.clone_from(&command.identity);
     }
 
+    // Only at feature level 1 do large details count towards the size of the run.
     let has_run_changed = early_limits::count_details(tx, &mut run, &mut activity);
     put(tx, &run, &activity);
     if has_run_changed {
@@ -574,6 +579,7 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> App
     if command.last_heartbeat_details.is_some() {
         activity.heartbeat_details = command.last_heartbeat_details.clone();
         activity.last_heartbeat_ns = tx.now();
+        // The result says whether the run must be saved, which it is in any case.
         early_limits::count_details(tx, &mut run, &mut activity);
     }
 

@@ -46,6 +46,7 @@ pub(crate) fn put(tx: &mut Transaction<'_>, copy: &RunCopy) -> ApplyResult<()> {
     }
 
     let is_current = becomes_current(tx, copy, &checked)?;
+    // Remove the earlier copy, if there is one.
     remove(tx, id)?;
     let run = store(tx, checked)?;
     if is_current {
@@ -53,7 +54,7 @@ pub(crate) fn put(tx: &mut Transaction<'_>, copy: &RunCopy) -> ApplyResult<()> {
     }
     run.save_uncounted(tx);
 
-    // The run must not skip time after this command, because that would write an event.
+    // `clocked` lists the runs that may skip time after this command. This one must not, since that writes an event.
     tx.clocked.clear();
     Ok(())
 }
@@ -163,7 +164,8 @@ fn store(tx: &mut Transaction<'_>, checked: CheckedCopy) -> ApplyResult<Run> {
     Ok(run)
 }
 
-/// Lets an open copy go on: dispatches its pending workflow task or arms the backoff before its first one, and arms its fast-forward timer.
+/// Lets an open copy go on: dispatches its pending workflow task or arms the backoff before its first one. If it skips
+/// time, the timer for the target of its fast-forward is armed too.
 ///
 /// `has_worked` says whether the history has any workflow task.
 fn resume(

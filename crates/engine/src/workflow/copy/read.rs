@@ -95,7 +95,7 @@ pub(super) fn read(tx: &Transaction<'_>, copy: &RunCopy) -> ApplyResult<CheckedC
     let past = read_history(tx, copy, &info)?;
     let mut state = import::replay(tx, id, &past)?;
 
-    // The start of a transient task is in the description only.
+    // The retry of a failed task has no events, so only the description shows that it has started.
     let is_task_started = state.run.task_started()
         || description
             .pending_workflow_task

@@ -10,6 +10,7 @@ use mainstay_api::admin::{
 use super::{Subject, duration_text};
 use crate::auth::redact::without_secrets;
 
+/// What the audit log shows of a request about API keys, enforcement or sessions. `None` for any other request.
 pub(super) fn subject_of(request: &dyn Any) -> Option<Subject> {
     if let Some(create) = request.downcast_ref::<CreateKeyRequest>() {
         let lifetime = match create.ttl_s {

@@ -65,7 +65,7 @@ fn of_shards(request: &dyn Any) -> Option<Subject> {
     Some(Subject::named(&format!("shard {}", abort.shard)))
 }
 
-/// The subject of a request about upgrades, the fence, alarms or remote clusters.
+/// What the audit log shows of a request about upgrades, the fence, alarms or remote clusters. `None` for any other.
 fn of_whole_cluster(request: &dyn Any) -> Option<Subject> {
     if let Some(upgrade) = request.downcast_ref::<UpgradeClusterRequest>() {
         let action = match upgrade.action() {
@@ -77,6 +77,7 @@ fn of_whole_cluster(request: &dyn Any) -> Option<Subject> {
         return Some(Subject::new(CLUSTER, action));
     }
 
+    // A fence makes the cluster read-only for a switch to its standby. A release lets a fenced or restored one work.
     if let Some(fence) = request.downcast_ref::<FenceClusterRequest>() {
         return Some(Subject::named(CLUSTER).with_fact("drain", format!("{}ms", fence.drain_ms)));
     }
@@ -97,10 +98,11 @@ fn of_whole_cluster(request: &dyn Any) -> Option<Subject> {
     Some(Subject::named(&remove.cluster_name))
 }
 
-/// The subject of a request about backups or archival.
+/// What the audit log shows of a request about backups or archival. `None` for any other.
 fn of_backups(request: &dyn Any) -> Option<Subject> {
     if let Some(PutArchiveRequest { archive }) = request.downcast_ref() {
         let archive = archive.clone().unwrap_or_default();
+        // A request that changes a running backup names it by the time at which it began.
         let is_update = archive.begun_ns != 0;
         return Some(of_location(
             "continuous backup",
@@ -110,6 +112,7 @@ fn of_backups(request: &dyn Any) -> Option<Subject> {
     }
     if let Some(PutArchivalRequest { archival }) = request.downcast_ref() {
         let address = archival.as_ref().map_or("", |archival| &archival.address);
+        // Archival makes no difference between an update and a start.
         return Some(of_location("archival", address, false));
     }
 

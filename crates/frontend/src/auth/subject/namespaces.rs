@@ -19,6 +19,7 @@ pub(super) fn subject_of(request: &dyn Any) -> Option<Subject> {
     of_settings(request).or_else(|| of_copies(request))
 }
 
+/// What the audit log shows of a request about a namespace or its search attributes. `None` for any other request.
 fn of_settings(request: &dyn Any) -> Option<Subject> {
     if let Some(register) = request.downcast_ref::<RegisterNamespaceRequest>() {
         return Some(Subject::named(&register.namespace));
@@ -45,8 +46,8 @@ fn of_settings(request: &dyn Any) -> Option<Subject> {
     Some(Subject::named(&list_text(&remove.search_attributes)))
 }
 
-/// The parts of an update that can lose data or stop work. An update that is refused has no old and new values, so
-/// this is all that its line says.
+/// Describes for the audit log the parts of an update that can lose data or stop work. An update that is refused has no
+/// old and new values, so this is all that its audit event says.
 fn requested_change(update: &UpdateNamespaceRequest) -> String {
     let mut parts = Vec::new();
     if let Some(config) = &update.config {
@@ -72,6 +73,9 @@ fn requested_change(update: &UpdateNamespaceRequest) -> String {
     parts.join(", ")
 }
 
+/// What the audit log shows of a request about a migration, an import or a fork. `None` for any other request.
+///
+/// The name is empty where the event's workflow id already says what is changed.
 fn of_copies(request: &dyn Any) -> Option<Subject> {
     // GetMigration changes nothing, but it needs the role `admin`, and all such calls are audited.
     if let Some(get) = request.downcast_ref::<GetMigrationRequest>() {

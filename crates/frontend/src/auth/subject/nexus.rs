@@ -20,6 +20,7 @@ pub(super) fn subject_of(request: &dyn Any) -> Option<Subject> {
     of_operations(request).or_else(|| of_endpoints(request))
 }
 
+/// What the audit log shows of a request about a standalone Nexus operation. `None` for any other request.
 fn of_operations(request: &dyn Any) -> Option<Subject> {
     if let Some(start) = request.downcast_ref::<StartNexusOperationExecutionRequest>() {
         return Some(
@@ -42,6 +43,7 @@ fn of_operations(request: &dyn Any) -> Option<Subject> {
     Some(Subject::named(&delete.operation_id).with_run(&delete.run_id))
 }
 
+/// What the audit log shows of a request that changes a Nexus endpoint or its callers. `None` for any other request.
 fn of_endpoints(request: &dyn Any) -> Option<Subject> {
     if let Some(set) = request.downcast_ref::<SetNexusCallersRequest>() {
         let change = if set.all {

@@ -24,6 +24,7 @@ pub(super) fn subject_of(request: &dyn Any) -> Option<Subject> {
         .or_else(|| of_task_queues(request))
 }
 
+/// What the audit log shows of a request that sets or deletes a deployment's version. `None` for any other request.
 fn of_versions(request: &dyn Any) -> Option<Subject> {
     if let Some(set) = request.downcast_ref::<SetWorkerDeploymentCurrentVersionRequest>() {
         let version = version(&set.build_id, &set.version).unwrap_or("unversioned");
@@ -66,6 +67,7 @@ fn version<'a>(build_id: &'a str, deprecated: &'a str) -> Option<&'a str> {
         .find(|name| !name.is_empty())
 }
 
+/// What the audit log shows of a request that changes a deployment as a whole. `None` for any other request.
 fn of_deployments(request: &dyn Any) -> Option<Subject> {
     if let Some(set) = request.downcast_ref::<SetWorkerDeploymentManagerRequest>() {
         let manager = match &set.new_manager_identity {
@@ -93,6 +95,7 @@ fn of_deployments(request: &dyn Any) -> Option<Subject> {
     Some(Subject::named(&delete.deployment_name))
 }
 
+/// What the audit log shows of a request that changes a task queue's limits or rules. `None` for any other request.
 fn of_task_queues(request: &dyn Any) -> Option<Subject> {
     if let Some(set) = request.downcast_ref::<SetTaskQueueLimitsRequest>() {
         let changes = [

@@ -26,7 +26,8 @@ pub(super) fn subject_of(request: &dyn Any) -> Option<Subject> {
         .or_else(|| of_rules(request))
 }
 
-/// A start stops work if its policy terminates the running workflow with the same id.
+/// What the audit log shows of a start whose policy terminates the running workflow with the same id. `None` for any
+/// other start or request.
 fn of_starts(request: &dyn Any) -> Option<Subject> {
     let terminates = |conflict, reuse| {
         conflict == WorkflowIdConflictPolicy::TerminateExisting
@@ -68,6 +69,8 @@ fn of_starts(request: &dyn Any) -> Option<Subject> {
         })
 }
 
+/// What the audit log shows of a request that stops, resumes, resets, repairs or deletes a workflow. `None` for any
+/// other request. The subject has no name, since the audit event has the workflow id already.
 fn of_workflows(request: &dyn Any) -> Option<Subject> {
     let workflow = Subject::default();
 
@@ -111,7 +114,8 @@ fn of_workflows(request: &dyn Any) -> Option<Subject> {
     needs_no_more.then_some(workflow)
 }
 
-/// Calls that select activities of a workflow by id, by type, or all of them.
+/// What the audit log shows of a request that selects activities of a workflow by id, by type, or all of them. `None`
+/// for any other request.
 fn of_workflow_activities(request: &dyn Any) -> Option<Subject> {
     let of_type = |name: &str| Subject::named(&format!("activities of type {name}"));
     let all = || Subject::named("all activities");
@@ -145,7 +149,7 @@ fn of_workflow_activities(request: &dyn Any) -> Option<Subject> {
     Some(subject.with_flag("keep_paused", reset.keep_paused))
 }
 
-/// Calls that name one activity, which may be a standalone one.
+/// What the audit log shows of a request that names one activity, which may be a standalone one. `None` for any other.
 fn of_activity_executions(request: &dyn Any) -> Option<Subject> {
     let activity = |id: &str, run_id: &str| Subject::named(id).with_run(run_id);
 
@@ -173,6 +177,7 @@ fn of_activity_executions(request: &dyn Any) -> Option<Subject> {
     Some(activity(&delete.activity_id, &delete.run_id))
 }
 
+/// What the audit log shows of a request that patches, updates or deletes a schedule. `None` for any other request.
 fn of_schedules(request: &dyn Any) -> Option<Subject> {
     if let Some(PatchScheduleRequest {
         schedule_id, patch, ..
@@ -216,6 +221,7 @@ fn of_schedules(request: &dyn Any) -> Option<Subject> {
     Some(Subject::named(&delete.schedule_id))
 }
 
+/// What the audit log shows of a request that starts or stops a batch job. `None` for any other request.
 fn of_batches(request: &dyn Any) -> Option<Subject> {
     if let Some(stop) = request.downcast_ref::<StopBatchOperationRequest>() {
         return Some(Subject::named(&stop.job_id).with_reason(&stop.reason));
