@@ -40,7 +40,8 @@ pub(crate) struct ShardMachine {
 }
 
 impl ShardMachine {
-    /// Logs and counts an entry that failed.
+    /// Logs and counts an entry that was discarded because applying it failed. Does nothing for the effects of other
+    /// entries.
     fn report_discard(&self, effects: &[Effect]) {
         let Some(Effect::Discarded(discard)) = effects.first() else {
             return;
@@ -78,8 +79,8 @@ impl ShardMachine {
         }
     }
 
-    /// An update that came with the start of its run is admitted before the run's first task is offered, so that the
-    /// task carries it.
+    /// Admits the updates of update-with-start calls whose runs these effects have started. That must happen before the
+    /// run's first task is offered, so that the task carries them.
     fn admit_started(&self, effects: &[Effect]) {
         if !self.state.updates.expects_starts() {
             return;
@@ -123,6 +124,9 @@ impl Machine for ShardMachine {
 
     /// Applies the first entries, as many as fit into one batch, and carries out their effects. Returns one item for
     /// each applied entry: its reply, or `None` if the entry has no data.
+    ///
+    /// `position_after(n)` encodes the group's position after the first `n` entries, which is stored with their
+    /// changes.
     fn apply(
         &self,
         entries: &[Entry],
@@ -156,13 +160,15 @@ impl Machine for ShardMachine {
             .map(|(_, data)| data.len())
             .sum();
 
-        // The first entries of a new group only say who its members are: then the rows may still be on their way.
+        // Learn whether the cluster was restored, but not before a command is applied. The first entries of a new group
+        // only say who its members are, and its rows may then still be on their way.
         if self.group == METADATA_GROUP && !batch.is_empty() && !self.state.restored.is_known() {
             self.state.learn_restored(self.shard.restored()?);
         }
 
         let now = (self.clock)();
         let count = entries_with(applied.len());
+        // These facts are for the simulator's checks. Outside the simulator nothing happens.
         mark::tell(|| Fact::Clock { ns: now.as_nanos() });
         if let Some((index, _)) = batch[..applied.len()].last() {
             mark::tell(|| Fact::Applied {

@@ -62,7 +62,8 @@ pub fn mount(image: Image, root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes a node and all below it to `path`. `paths` collects where each node is, so that a second name becomes a link.
+/// Writes a file or directory of the image, with all below it, to `path`. `paths` collects where each such node is, so
+/// that a second name becomes a hard link.
 fn write_out(
     image: &Image,
     node: usize,
@@ -78,6 +79,7 @@ fn write_out(
         Node::File { written, .. } => fs::write(path, written),
         Node::Directory(listings) => {
             fs::create_dir_all(path)?;
+            // A directory has every listing since its last sync, and the last one is current.
             for (name, child) in listings.last().into_iter().flatten() {
                 write_out(image, *child, &path.join(name), paths)?;
             }
@@ -197,6 +199,8 @@ impl Disk {
         self.observe_directory(0, &self.root.clone())
     }
 
+    /// Reads the real directory at `path` and those below it, and appends each listing that has changed to the image.
+    /// `directory` is its node in the image. A power loss may later roll a directory back to one of these listings.
     fn observe_directory(&mut self, directory: usize, path: &Path) -> io::Result<()> {
         let mut listing = Listing::new();
         for entry in fs::read_dir(path)? {

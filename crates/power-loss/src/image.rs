@@ -87,7 +87,8 @@ struct Loss {
 }
 
 impl Loss {
-    /// Copies what is left of a node and of all below it, and returns its new number.
+    /// Copies what the power loss leaves of a file or directory, and of all below it, from `before` to `after`. Returns
+    /// its index in `after`. A file with several names is copied once.
     fn keep(&mut self, old: usize, path: &str, writeback: Writeback, random: &mut Prng) -> usize {
         if let Some(new) = self.new_numbers.get(&old) {
             return *new;
@@ -171,8 +172,8 @@ fn between(low: usize, high: usize, random: &mut Prng) -> usize {
     }
 }
 
-/// What is left of a file, and how many of its sectors or pages were not written. The draws depend on lengths alone,
-/// since files may hold random ids.
+/// What is left of a file, and how many of its sectors or pages were not written. `synced` is its content at the last
+/// sync, and `written` that at the crash. The draws depend on lengths alone, since files may hold random ids.
 fn tear(
     synced: &[u8],
     written: &[u8],

@@ -22,6 +22,7 @@ A command exits with 0 on success, 1 on an error that a line on stderr explains,
 description says otherwise.
 ";
 
+/// The whole reference as Markdown: an index of the commands, the shared flags, and a section for each command.
 fn page() -> String {
     let mut cli = Cli::command().disable_help_subcommand(true);
     cli.build();
@@ -69,6 +70,7 @@ fn name(command: &Command) -> &str {
     command.get_bin_name().expect("the command is built")
 }
 
+/// A command's section of the reference: its description, its usage, and a table of its own flags.
 fn section(command: &Command) -> String {
     let usage = command.clone().render_usage().to_string();
     let usage: Vec<&str> = usage
@@ -82,7 +84,8 @@ fn section(command: &Command) -> String {
         name(command),
         usage.join("\n")
     );
-    // By id as well: the heading also covers the flags that a command defines after the shared ones.
+    // A connection flag is recognized by its id too, since its heading also covers the flags that a command defines
+    // later.
     let client = ClientFlags::augment_args(Command::new("client"));
     let is_shared = |flag: &&Arg| {
         flag.get_help_heading() == Some(CONNECTION)
@@ -117,6 +120,7 @@ fn table<'a>(flags: impl Iterator<Item = &'a Arg>) -> String {
     }
 }
 
+/// A flag's row in a Markdown table: its spelling, and its help with the possible values and the default.
 fn row(flag: &Arg) -> String {
     let short = flag
         .get_short()

@@ -46,7 +46,8 @@ pub(crate) fn plan(
         able.insert(group, working.iter().copied().filter(has_replica).collect());
     }
 
-    // Beginning by number keeps most leaders where they are when something changes.
+    // The first choice goes by the shard's number, which keeps most leaders where they are when something changes.
+    // Transfers then even out the weights.
     let mut leaders = BTreeMap::new();
     for (group, nodes) in &able {
         if let Some(leader) = leader_of_able(*group, nodes.iter()) {
@@ -75,12 +76,14 @@ type Transfers = Vec<(u32, u64)>;
 
 /// A chain of transfers of equally heavy shards that takes weight from a heavy node to a light one. The two need not have a shard
 /// in common: the nodes between them each gain a shard and lose one. None if no chain evens anything out.
+///
+/// `able` has the nodes that can lead each shard. A transfer is a shard and its new leader.
 fn next_transfers(
     leaders: &BTreeMap<u32, u64>,
     able: &BTreeMap<u32, Vec<u64>>,
     placement: &Placement,
 ) -> Option<Transfers> {
-    // Rounded, so that the first shards weigh the same.
+    // Weights count in rounded units of 32 slots, so that the founding shards weigh the same.
     let shard_weights: BTreeMap<u32, usize> = leaders
         .keys()
         .map(|group| (*group, (placement.slots_of(*group).len() + 16) / 32))

@@ -137,7 +137,7 @@ pub(crate) struct NodeState {
 
 impl NodeState {
     /// Creates the empty memory of the node with the id `me`. `groups` is how many groups can ever exist, and `shards`
-    /// how many the cluster was founded with.
+    /// how many the cluster was founded with. `clustered` says that there are, or may be, other nodes.
     pub(crate) fn new(
         groups: u32,
         shards: u32,

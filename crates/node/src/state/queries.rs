@@ -73,6 +73,10 @@ pub(crate) struct PendingQuery {
 
 impl PendingQuery {
     /// Creates a query, and the channel on which its caller waits.
+    ///
+    /// The query is not yet registered or offered to a worker. Only a workflow task with at least `required_history`
+    /// may carry it. The channel brings the answer, and before that any [`QueryEvent`] about the query's way to a
+    /// worker.
     pub(crate) fn new(
         id: String,
         entity: EntityKey,

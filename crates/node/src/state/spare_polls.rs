@@ -48,6 +48,10 @@ pub(crate) struct Seat<'a> {
 
 impl SparePolls {
     /// Decides whether a poll waits here as a spare one, or goes to the owner. For a spare one, `poll` says how a command would name it.
+    ///
+    /// A spare poll of a sticky queue is kept on this node, so that a command can reserve it for the task that it
+    /// creates. There are never more of them than polls at the owner. The seat's `turn` is `None` if the poll must go
+    /// to the owner.
     pub(crate) fn join<'a>(
         &'a self,
         queue: &'a QueueKey,
@@ -103,6 +107,8 @@ impl SparePolls {
 }
 
 impl Drop for Seat<'_> {
+    /// Removes a poll that has ended from its queue's counts: either a spare one, which waited on this node, or one
+    /// that was sent to the queue's owner.
     fn drop(&mut self) {
         let was_spare = self.turn.take().is_some();
         let mut queues = lock(&self.polls.0);
@@ -123,6 +129,7 @@ impl Drop for Seat<'_> {
         if polls.spare.len() > polls.at_owner
             && let Some((_, turn_sender)) = polls.spare.pop_front()
         {
+            // The send fails only if that poll has just ended.
             let _gone = turn_sender.send(Turn::JoinAgain);
         }
 

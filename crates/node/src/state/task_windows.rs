@@ -185,6 +185,9 @@ impl OfGroup {
 
     /// Updates a class that has lost a task: marks it for a refill, or removes it if it is empty. Returns whether there is new
     /// work for the background task, either a refill or room to classify an overflow.
+    ///
+    /// A class holds the tasks of one priority, fairness key and version. A refill offers more of its spilled tasks,
+    /// which wait only in their rows. An overflow holds the tasks for whose classes there was no room.
     fn settle(&mut self, queue: Arc<QueueKey>, id: ClassId) -> bool {
         let size = self.window_size();
         let Some(window) = self.windows.get_mut(&queue) else {
@@ -218,6 +221,9 @@ impl OfGroup {
     }
 
     /// Puts a task into a class. Returns true if it counts as offered, and false if it is spilled.
+    ///
+    /// A spilled task waits only in its row, until its class has room. Tasks of an overflow, the class for keys that
+    /// have no class of their own, always spill. If `may_spill` refuses, the task is offered regardless.
     fn add(
         &mut self,
         queue: &Arc<QueueKey>,
@@ -329,6 +335,9 @@ impl TaskWindows {
 
     /// Adds a task to its window, and returns whether the caller is to offer it now. If not, [`Self::refills`] returns it later.
     /// A task may be added twice.
+    ///
+    /// A window bounds how many tasks of a queue a shard offers. The others are spilled: they wait only in their rows.
+    /// If `may_spill` returns false for the queue, a new task is offered even beyond the window.
     pub(crate) fn admit(
         &self,
         group: u32,
@@ -359,7 +368,8 @@ impl TaskWindows {
             return false;
         }
 
-        // While the overflow has tasks, new ones join it, since it may have older tasks of the same key.
+        // The overflow takes the tasks for whose fairness keys there is no room for a class. While it has tasks, new
+        // ones join it, since it may have older tasks of the same key.
         let id = ClassId::of(row);
         let fits_own_class = !window.overflows.contains(&id.overflow())
             && (window.classes.contains_key(&id) || window.has_room_for_class(id));
@@ -375,7 +385,8 @@ impl TaskWindows {
         false
     }
 
-    /// The first tasks of each overflow beside which there is room for another class. Read their rows, and [`Self::classify`] them.
+    /// The first tasks of each overflow that can now get classes of their own. The caller reads their rows, and passes
+    /// them to [`Self::classify`]. An overflow holds the tasks for whose fairness keys there was no room for a class.
     pub(crate) fn unclassified(&self) -> Vec<Sequences> {
         let mut batches = Vec::new();
         for (group, of_group) in lock(&self.groups).iter_mut() {
@@ -406,8 +417,9 @@ impl TaskWindows {
         batches
     }
 
-    /// Moves a task from its overflow to its class, and returns whether the caller is to offer it now. None if there is no room for
-    /// another class, or if the task is no longer spilled.
+    /// Moves a task from its overflow, where it waited for lack of room, to the class of its own fairness key. Returns
+    /// whether the caller is to offer it now. None if there is no room for another class, or if the task is no longer
+    /// spilled.
     pub(crate) fn classify(
         &self,
         group: u32,
@@ -426,6 +438,7 @@ impl TaskWindows {
         window.classes.get_mut(&overflow)?.spilled.remove(position);
         window.spilled -= 1;
 
+        // The task was spilled before, so it may stay so.
         let is_offered = of_group.add(queue, id, row, |_| true);
         of_group.settle(Arc::clone(queue), overflow);
         Some(is_offered)
@@ -482,6 +495,8 @@ impl TaskWindows {
     }
 
     /// A report for each queue that has spilled tasks, and a last, empty one for each that no longer has any.
+    ///
+    /// Spilled tasks wait only in their rows. The reports go to the queues' owners, for their backlog counts.
     pub(crate) fn reports(&self) -> Vec<SpillReport> {
         let mut reports = Vec::new();
         for (group, of_group) in lock(&self.groups).iter_mut() {

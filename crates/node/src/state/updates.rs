@@ -227,7 +227,7 @@ impl Updates {
             .get(&key)
             .map_or(&[][..], |of_run| &of_run.waiting);
 
-        // The start of the run may have admitted an earlier try of it since the caller has looked.
+        // An update-with-start may have admitted an earlier attempt of this update since the caller has looked.
         if let Some(earlier) = waiting
             .iter()
             .find(|earlier| earlier.update.id == update.id)
@@ -249,6 +249,7 @@ impl Updates {
     pub(crate) fn evict_abandoned(&self, namespace_id: Option<&str>) {
         let UpdateIndex { runs, touched, .. } = &mut *lock(&self.tracked);
         let is_abandoned = |waiting: &mut QueuedUpdate| {
+            // Each waiting caller holds a reference. `sent_ns` is 0 while no worker has the update.
             let has_no_caller = Arc::strong_count(&waiting.update) == 1;
             waiting.sent_ns == 0 && !waiting.in_history && has_no_caller
         };
@@ -269,8 +270,9 @@ impl Updates {
         }
     }
 
-    /// Keeps an update that a reset brought back, for a caller that waits for it. `sent_ns`: the start time of the task
-    /// that brought it to a worker who has not answered; 0 if the next task does.
+    /// Tracks an update that a reset has reapplied to the history, for a caller that waits for its outcome. `sent_ns`
+    /// is the start time of the task that brought it to a worker which has not answered, or 0 if the next task will
+    /// bring it.
     pub(crate) fn follow(
         &self,
         group: u32,
@@ -291,7 +293,7 @@ impl Updates {
         });
         drop(tracked);
 
-        // The run may have closed since the caller has read it, when there was nothing here to touch.
+        // The run may have closed since the caller has read it, so it is marked to be looked at again.
         self.touch(entity, run);
     }
 
@@ -375,9 +377,10 @@ impl Updates {
         of_run.waiting.extend(begun);
     }
 
-    /// The messages for a task that starts now: the run's undecided updates for which it has enough history. They count as
-    /// sent from here on.
-    /// `prolonged`: updates that the worker still has from the task before. They are not sent again.
+    /// The messages for a workflow task that starts now: the run's undecided updates for which the task has enough
+    /// history. They count as sent from here on, and `started_ns` identifies the task that has them.
+    ///
+    /// `prolonged` has the updates that the worker still has from the task before. They get no second message.
     pub(crate) fn send(
         &self,
         entity: &EntityKey,
@@ -409,6 +412,7 @@ impl Updates {
 
             waiting.sent_ns = started_ns;
             waiting.again = false;
+            // An update that a reset has reapplied reaches the worker through the history.
             if !waiting.in_history && !prolonged.contains(&waiting.update.id) {
                 messages.push(waiting.update.message(started_event_id - 1));
             }
@@ -459,8 +463,10 @@ impl Updates {
             .collect()
     }
 
-    /// Decides updates that were sent with a task. `fate` gets the id, and whether the update must be sent again. Those
-    /// without a fate are admitted again.
+    /// Decides the updates that were sent with the workflow task that started at `started_ns`, now that it has ended.
+    ///
+    /// `fate` gets an update's id, and whether it must be sent again. It returns how the update is rejected or aborted,
+    /// or `None` to keep it waiting for the next task.
     pub(crate) fn end_sent(
         &self,
         entity: &EntityKey,
@@ -509,6 +515,8 @@ impl Updates {
     }
 
     /// Adds to a command the speculative tasks of the runs that it may change.
+    ///
+    /// Those tasks exist only in the leader's memory, so replicas can know them only from the command.
     pub(crate) fn attach(&self, command: &mut Command) {
         let tracked = lock(&self.tracked);
         if tracked.runs.is_empty() {
@@ -654,6 +662,9 @@ impl Updates {
 
     /// Brings a run's updates in line with its rows, and creates the speculative task that the run needs. If the run is closed or
     /// gone, its updates end with the error `abort`.
+    ///
+    /// `look` is the run as it was just read. The result tells the caller which task to offer or retract, and whether
+    /// to wake the callers of aborted updates.
     pub(crate) fn settle(
         &self,
         entity: &EntityKey,
@@ -670,6 +681,7 @@ impl Updates {
         let open_run = look.record.filter(|record| record.close_ns == 0);
         let is_completing = of_run.completions_in_flight > 0;
 
+        // An accepted update has a row, and needs no tracking here.
         of_run
             .waiting
             .retain(|waiting| !look.accepted.contains(&waiting.update.id));

@@ -100,7 +100,7 @@ pub(crate) fn log_bytes<R: Runtime>(node: &Node<R>) -> u64 {
 pub(crate) async fn reclaim<R: Runtime>(node: Node<R>) {
     loop {
         select2(node.0.disk.reclaim_wanted.notified(), node.stopping()).await;
-        // The purges are still in the log's queue.
+        // Purges may still wait in the log's queue, and a compaction frees their space only once they are written.
         if node.is_stopped() || node.0.opener.log.barrier().await.is_err() {
             return;
         }
@@ -114,7 +114,7 @@ pub(crate) async fn reclaim<R: Runtime>(node: Node<R>) {
         }
         node.0.disk.changed.notify_one();
 
-        // The pause ends early if the disk becomes full or the node stops.
+        // Pause for a multiple of the time that the compaction took, or until the disk is full or the node stops.
         let next = R::Instant::now() + begun.elapsed() * PAUSE_FACTOR;
         while R::Instant::now() < next
             && !full_disks::is_full(&node)

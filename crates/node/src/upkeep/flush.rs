@@ -40,7 +40,8 @@ const PEER_BYTES: Knob<[u64; 2]> = Knob::new(
     &[[32 << 10, 64 << 10]],
 );
 
-/// Writes back, flushes and purges whenever each is due, until the node stops.
+/// Until the node stops, does each of these when it is due: writes cached rows back to the state store, flushes that
+/// store to disk, and purges the log entries that the flushed state contains.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut last_flush = R::Instant::now();
     let mut last_write_back = R::Instant::now();
@@ -56,7 +57,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         if node.is_stopped() {
             return;
         }
-        // A failed flush would end the process. The log has all that the state lacks.
+        // With no room at all a flush would fail, which ends the process. The log has all that the state lacks.
         if full_disks::is_exhausted(&node) {
             continue;
         }
@@ -124,6 +125,8 @@ async fn flush<R: Runtime>(node: &Node<R>) -> u64 {
 }
 
 /// Purges the logs behind the state. What they keep for peers takes at most a quarter of the space that the state leaves.
+///
+/// `gives_space_back` is set on a node that is idle or full, whose logs then keep little that no peer is known to need.
 async fn purge<R: Runtime>(node: &Node<R>, gives_space_back: bool) {
     keep_log(node);
 

@@ -89,7 +89,8 @@ impl Target {
         Ok(channel)
     }
 
-    /// Makes a call that needs no role. A wrong protocol shows only in a call, not when the connection is made.
+    /// Checks a new connection with a call that needs no role, since a wrong protocol shows only in a call. A refusal
+    /// by the server counts as success.
     async fn greet(
         &self,
         connection: Connection,
@@ -132,6 +133,7 @@ impl Target {
         self.classify(status).to_string()
     }
 
+    /// Sorts the status of a failed call into an error that says what went wrong and what to do.
     fn classify(&self, status: &Status) -> CallError {
         let server = self.to_string();
         if let Some(http_status) = pages::http_status(status) {
@@ -145,6 +147,7 @@ impl Target {
         match status.code() {
             Code::PermissionDenied | Code::Unauthenticated => {
                 match reason.strip_prefix(UNAUTHORIZED).map(str::trim) {
+                    // The server gave no reason, so the denial is explained by the credentials that were sent.
                     Some("") => self.unknown_caller(),
                     Some(detail) => CallError::Denied {
                         reason: detail.to_owned(),
@@ -154,6 +157,7 @@ impl Target {
             }
             _ if is_timeout(status) => CallError::TimedOut { server },
             Code::Unimplemented => CallError::Unimplemented { server },
+            // Only errors of the transport have a source.
             _ if status.source().is_some() => CallError::ConnectionBroke { server, reason },
             code if reason.is_empty() => CallError::RefusedWithoutReason { server, code },
             _ => CallError::Refused { reason },

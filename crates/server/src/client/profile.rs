@@ -185,6 +185,7 @@ impl Profile {
             .or_else(|| said(environment, CONFIG_FILE).map(PathBuf::from));
         let path = named_path
             .or_else(|| default_file(environment).filter(|path| std::fs::File::open(path).is_ok()));
+        // Only a file that the flag names must exist.
         let mut file = match &path {
             Some(path) => read(path, flags.config_file.is_some())?,
             None => File::default(),

@@ -90,6 +90,7 @@ impl Target {
         // With TLS 1.3, the rejection of a client certificate arrives only after the handshake, so a greeting follows.
         let error = match self.dial().await {
             Ok(mut stream) => match greet(&mut stream).await {
+                // The server speaks HTTP/2 over TLS now, so the earlier connection has merely broken.
                 Ok(true) => return Diagnosis::ConnectionBroke { address },
                 Ok(false) => return Diagnosis::NotGrpc { address },
                 Err(error) => error,

@@ -124,7 +124,8 @@ impl Target {
         }
     }
 
-    /// [`Self::new`] in a given environment.
+    /// Builds the target from the flags, the variables of `environment` and the profile, in that order of precedence.
+    /// `namespace` is the value of the command's flag, if it has one. It does not connect.
     pub(super) fn of(
         flags: &ConnectFlags,
         namespace: Option<&str>,
@@ -136,6 +137,7 @@ impl Target {
             namespace => namespace.to_owned(),
         };
 
+        // The admin socket in a data directory needs no address, TLS or API key.
         if let Some(directory) = socket_directory(flags, &profile, environment) {
             return Ok(Self::over(Way::Socket(directory), namespace));
         }

@@ -44,6 +44,7 @@ pub fn run(flags: &HealthFlags) -> Result<(), HealthError> {
     runtime.block_on(check(flags))
 }
 
+/// Calls the server's gRPC health check, and fails unless it serves. With `--all-shards` every shard must be available.
 async fn check(flags: &HealthFlags) -> Result<(), HealthError> {
     let target = Target::new(&flags.client.connect, None)?;
     let mut client = HealthClient::new(target.connect(Some(TIMEOUT)).await?);

@@ -223,6 +223,7 @@ struct QueueSummary {
 }
 
 impl QueueSummary {
+    /// Converts the server's answer into the form that is printed, with the time of the last change as RFC 3339.
     fn of(limits: TaskQueueLimits) -> Self {
         let TaskQueueLimits {
             task_queue,

@@ -132,6 +132,7 @@ fn read_report(descriptors: &Events, directory: &Path) -> Result<Document, ViewE
         ("With faults", index.with_faults),
     ] {
         let count = files.len();
+        // Of a long chain of runs, only the last ones and those with faults are shown.
         let shown = files
             .into_iter()
             .zip(1..)

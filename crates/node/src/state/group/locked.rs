@@ -115,7 +115,10 @@ impl LockedGroup<'_> {
         }
     }
 
-    /// Empties the cache, and begins another generation and another leadership epoch.
+    /// Gives this node another role in the group, and drops all that it kept in memory as the group's leader.
+    ///
+    /// The cache's generation and the leadership epoch both advance, so work that began in the old role can tell that
+    /// it is stale.
     fn change_role(&mut self, role: Role, now: Timestamp) {
         let Self {
             node, group, state, ..
@@ -147,6 +150,7 @@ impl LockedGroup<'_> {
             }
             node.watchers.wake(entity, run);
         }
+        // The timer task reads the whole index of timers again.
         state.next_timer.read_all_again();
     }
 

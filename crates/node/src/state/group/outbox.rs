@@ -134,7 +134,8 @@ impl Channel {
         }
     }
 
-    /// Removes a message that will never be sent again, and raises its low-water mark as far as the others allow.
+    /// Removes a message that will never be sent again, and raises the low-water mark of its source slot as far as the
+    /// remaining messages allow. The mark tells the destination that every lower sequence is acknowledged.
     fn settle(&mut self, id: MessageId) {
         let order = delivery_order(id);
         if !self.pending.remove(&order) && !self.parked.messages.remove(&order) {
@@ -163,7 +164,8 @@ impl Channel {
         }
     }
 
-    /// Takes out the messages whose receivers' slots have moved, and returns each with that slot. No mark rises by it.
+    /// Takes out the messages whose receivers' slots have moved to another shard, and returns each with that slot. They
+    /// are not acknowledged, so the low-water marks stay as they are.
     fn take_moved(&mut self, has_moved: impl Fn(u16) -> bool) -> Vec<(MessageId, u16)> {
         let mut moved = Vec::new();
         for (&source_slot, slot) in &mut self.slots {
@@ -296,6 +298,9 @@ impl Outbox {
     }
 
     /// The next batch for a group. `None` ends the delivery, and the group no longer counts as busy.
+    ///
+    /// With `tell_low_water_marks`, marks that the destination does not know yet are worth a batch even without
+    /// messages. The messages stay pending until they are acknowledged.
     pub(crate) fn next_batch(
         &mut self,
         destination: u32,
@@ -304,7 +309,8 @@ impl Outbox {
         let channel = self.channels.get_mut(&destination)?;
         channel.assert_marks_pass_no_message();
 
-        // Parked messages come back only here, between two batches: no later message is under way that could overtake them.
+        // Messages that were parked for a suspended sender or receiver come back when their pause is over. That happens
+        // only between two batches, when no later message is under way that could overtake them.
         if std::mem::take(&mut channel.parked.is_over) {
             channel.pending.append(&mut channel.parked.messages);
             channel.parked.receivers.clear();

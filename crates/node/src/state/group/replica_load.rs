@@ -41,10 +41,12 @@ impl NodeState {
             }
             self.load_metadata(shard, now)?;
         } else {
+            // If this shard knows a newer fence than the metadata here does, the node waits for the metadata.
             self.holds.learn_epoch_in_shard(shard.fence()?.epoch);
         }
 
         locked.set_serving(shard.serving()?, now);
+        // The new rows may record other discarded entries, so the task that handles those looks again.
         locked.state.discards.changed.notify_one();
         Ok(())
     }
@@ -57,6 +59,7 @@ impl NodeState {
         self.access
             .loaded(shard.access_keys()?, shard.access_settings()?);
 
+        // Waiting tasks of the queues whose routing has changed may now be for another version's workers.
         let rerouted = self.deployments.loaded(shard.deployments()?);
         self.dispatch.reroute(&rerouted, now);
 
@@ -64,11 +67,13 @@ impl NodeState {
         self.nexus.loaded(endpoints, &key);
         self.slots.applied(&shard.splits()?);
 
-        // A new group has only applied who its members are, and no command yet. Its rows say nothing about these.
+        // A new group has only applied who its members are, and no command yet, so its time is 0. Its rows then say
+        // nothing about the feature level, the archive, the fence or a restore.
         if shard.now()? > 0 {
             self.level.learn(shard.level()?);
 
-            // The lease comes first, since the fence's epoch ends the hold of a node that was behind.
+            // Learning the fence may let a node work that was waiting for newer metadata. If the node needs a lease on
+            // the archive to work, it must know that before.
             if let Some(archive) = shard.archive()?.filter(ArchiveRecord::has_lease) {
                 self.holds.require_lease(archive.begun_ns);
             }

@@ -47,7 +47,7 @@ impl Dispatch {
             .map(Clone::clone)
     }
 
-    /// The name of each kind of transient state, and whether any of offered is left.
+    /// The name of each kind of transient state in the task queues, and whether any of it is left.
     pub(crate) fn usage(&self) -> [(&'static str, bool); 6] {
         let Inner {
             tasks,

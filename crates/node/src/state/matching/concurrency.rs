@@ -88,6 +88,7 @@ impl Dispatch {
             self.reconfigure(&mut inner, &key, now, |inner| {
                 let ledger = inner.ledgers.entry(key.clone()).or_default();
                 ledger.limit = limit.clone();
+                // A queue that is only paused has no running tasks to count, so its count is dropped.
                 if !ledger.has_permits() {
                     ledger.tenure = None;
                     ledger.forget();
@@ -97,7 +98,9 @@ impl Dispatch {
         }
     }
 
-    /// Changes a ledger, and then has the matching engine count as it does.
+    /// Applies `change` to the ledgers, and then gives the matching engine the new limit of the queue `key` and the
+    /// fairness keys of its permits in use. A ledger holds a queue's concurrency limit, with a permit for each running
+    /// task.
     fn reconfigure(
         &self,
         inner: &mut Inner,
@@ -142,7 +145,8 @@ impl Dispatch {
         self.limits_changed.notify_one();
     }
 
-    /// Begins a tenure for each limited queue of this node that has none. The caller must keep their counts from now on.
+    /// Begins a tenure for each queue of this node that has a concurrency limit and no tenure. A tenure is the right to
+    /// count the queue's running tasks, and the caller must keep these counts from now on.
     pub(crate) fn new_tenures(&self) -> Vec<Tenure> {
         let Inner {
             ledgers,
@@ -200,6 +204,9 @@ impl Dispatch {
     }
 
     /// Frees the permits that a shard's answer shows to be unused. Returns false if the session or the tenure is over.
+    ///
+    /// A permit lets one task of a limited queue run. The tenure is the caller's right to count the queue's permits,
+    /// and a session is a time in which they are counted without a break.
     pub(crate) fn reconciled(
         &self,
         tenure: &Tenure,
@@ -319,7 +326,7 @@ impl Dispatch {
         }
     }
 
-    /// Takes a notice about the permits of a queue of this node.
+    /// Updates the count of running tasks of a limited queue, by a notice from the shard `group` about their permits.
     pub(super) fn note_permit(
         &self,
         inner: &mut Inner,
@@ -338,7 +345,7 @@ impl Dispatch {
                     self.free(inner, key, fairness_key, now);
                 }
             }
-            // The only other notice is `PermitsInDoubt`.
+            // The only other notice is `PermitsInDoubt`: notices may have been lost, so the shard will be asked.
             _ => ledger.doubt(group),
         }
     }

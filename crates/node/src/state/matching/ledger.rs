@@ -127,7 +127,11 @@ impl Ledger {
     }
 
     /// Begins a session whose first permit is `first`. `answers` are those of all shards, which list the permits that they hold.
+    ///
+    /// A session is a time in which one owner counts without a break. The listed permits are of attempts that still
+    /// run, so they count as in use.
     pub(crate) fn counted(&mut self, first: Permit, answers: &BTreeMap<u32, FencedPermits>) {
+        // An answer may still list a permit that came back while the shards were asked.
         let returned = std::mem::take(&mut self.returned_early);
         for held in answers.values().flat_map(|answer| &answer.held) {
             let id = id_of(&held.permit.unwrap_or_default());
@@ -142,6 +146,7 @@ impl Ledger {
             }
         }
 
+        // A later answer with other handoffs of slots shows that its shard was split.
         self.handoffs = answers
             .iter()
             .map(|(group, answer)| (*group, handoffs(answer)))
@@ -205,8 +210,12 @@ impl Ledger {
         group
     }
 
-    /// The questions to send to shards now. A permit whose number is below `overdue` should have been reported as taken.
-    /// With `ask_all`, every shard that has a permit in use is asked, even if nothing seems wrong.
+    /// The questions that ask shards which permits they still hold, so that lost permits can be freed. There are none
+    /// before the first count is complete.
+    ///
+    /// A shard is asked if its notices may have been lost, or if it has a permit numbered below `overdue` whose attempt
+    /// is not reported as started. With `ask_all`, every shard that has a permit in use is asked. `founding` is the
+    /// placement of slots before any split.
     pub(crate) fn reconciliations(
         &mut self,
         founding: &Placement,
@@ -227,7 +236,8 @@ impl Ledger {
         }
 
         let question_for = |group| {
-            // A younger permit that is not taken yet is no suspect: its attempt may start after the shard has answered.
+            // A suspect is freed unless the shard lists it. A younger permit that is not taken yet is no suspect: its
+            // attempt may start after the shard has answered.
             let suspects = self
                 .in_use
                 .iter()
@@ -270,6 +280,7 @@ impl Ledger {
             }
         }
 
+        // The suspects were chosen with the question. Those that the shard does not list are no longer in use.
         let mut freed_keys = Vec::new();
         for id in &question.suspects {
             if !held_ids.contains(id)

@@ -128,6 +128,7 @@ impl Dispatch {
         now: Now,
     ) -> Option<WaitingPoll<'_>> {
         let Inner { local, tasks, .. } = &mut *lock(&self.inner);
+        // Polls may wait here only while the queue's owner grants this node a lease for it.
         let remote = local.queues.get_mut(queue)?;
         if now() >= remote.lease_until {
             return None;
@@ -153,6 +154,7 @@ impl Dispatch {
             is_ending: false,
         };
         tasks.pollers.insert(id, waiter);
+        // The ids of polls that have ended are dropped on the way.
         worker.local.retain(|id| tasks.pollers.contains_key(id));
         worker.local.push_back(id);
 
@@ -164,7 +166,8 @@ impl Dispatch {
         })
     }
 
-    /// Notes that a poll is sent to the owner.
+    /// Notes that a worker's poll is sent to the queue's owner, until the returned guard is dropped. Meanwhile the
+    /// worker's other polls may wait on this node.
     pub(crate) fn poll_remotely<'a>(
         &'a self,
         queue: &'a QueueKey,
@@ -234,6 +237,7 @@ impl Dispatch {
             }
 
             sometimes!("matching: task matched on its leader's node");
+            // The metrics count it as a task that did not wait, since the poll was there first.
             self.queues.of(queue, false).started_with_its_creation();
             local.matched.insert((group, row.sequence));
             remote.unreported += 1;
@@ -282,6 +286,8 @@ impl LocalMatching {
 }
 
 impl Drop for RemotePoll<'_> {
+    /// Notes that the poll has returned from the queue's owner. The worker's polls that wait on this node may stay only
+    /// while it has another poll at the owner, and the owner's lease for local matching lasts.
     fn drop(&mut self) {
         let now = (self.now)();
         let Inner { local, tasks, .. } = &mut *lock(&self.dispatch.inner);
@@ -302,6 +308,7 @@ impl Drop for RemotePoll<'_> {
 
         let has_lease = now < remote.lease_until;
         if self.ends_worker {
+            // The worker shuts down, so its local polls end without a task.
             for id in worker.local.drain(..) {
                 tasks.end(id);
             }

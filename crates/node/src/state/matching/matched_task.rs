@@ -95,6 +95,7 @@ impl MatchedTask {
             Self::Started(_) => return None,
         };
 
+        // A task in a sticky queue is routed by its run's normal queue. If it names none, `queue` is that queue.
         let task_queue = if normal_queue.is_empty() {
             &queue.name
         } else {

@@ -144,7 +144,8 @@ pub(crate) struct Dispatch {
 }
 
 impl Dispatch {
-    /// `clustered`: there are, or may be, other nodes.
+    /// Creates the empty task queues of the node `me`, which owns all queues until it is told of other owners.
+    /// `clustered` says that there are, or may be, other nodes.
     pub(crate) fn new(
         me: u64,
         clustered: bool,
@@ -211,6 +212,7 @@ impl Dispatch {
     /// Handles a batch of offers and notices that another node has sent to this one as the owner of their queues.
     pub(crate) fn receive(&self, offers: Offers, now: Timestamp) {
         let mut inner = lock(&self.inner);
+        // An epoch numbers an assignment of queues to their owners.
         let is_old_epoch = offers.epoch < inner.owners.epoch;
         inner.heard_epoch = inner.heard_epoch.max(offers.epoch);
         inner.takeover.note_epoch(offers.epoch);
@@ -262,12 +264,15 @@ impl Dispatch {
                 ) => {
                     self.note_permit(&mut inner, offer.group, &queue, &what, now);
                 }
+                // A leader reports how many tasks it keeps in their rows and has not offered yet.
                 (Some(What::Spilled(spilled)), Some(queue)) => {
                     inner.spilled.reported(queue, offer.group, spilled, now)
                 }
+                // A leader has matched this many tasks on its own node. They count for the queue's rates.
                 (Some(What::MatchedLocally(tasks)), Some(queue)) => {
                     inner.matching.count_matches(&queue, tasks, now)
                 }
+                // The caller handles `StickyUnavailable`, which is about a query. Incomplete offers are ignored.
                 (Some(What::StickyUnavailable(_)) | None, _) | (_, None) => {}
             }
         }
@@ -314,7 +319,8 @@ impl Dispatch {
         now: Timestamp,
         try_match: impl FnOnce(&mut Inner, &QueueKey, &TaskRow) -> bool,
     ) {
-        // A row gets its permit when it is matched. One that is given back must not bring the old permit along.
+        // A row of a queue with a concurrency limit gets its permit when it is matched. One that is given back must not
+        // bring the old permit along.
         let row = TaskRow {
             permit: None,
             ..row
@@ -322,7 +328,7 @@ impl Dispatch {
         let queue = queue_of(&row, &row.task_queue);
 
         let mut inner = lock(&self.inner);
-        // A task that waits for a permit says nothing about whether workers keep up.
+        // `late` tracks whether workers keep up. A task of a limited or paused queue says nothing about that.
         if !inner.ledgers.contains_key(&queue) {
             inner.late.came(group, row.sequence, now);
         }
@@ -415,8 +421,11 @@ impl Dispatch {
         id
     }
 
-    /// Puts a task into a queue of this node under the given id. It does not reach the matching engine yet if its shard has no
-    /// quorum, if it must leave its sticky queue for another version's workers, or if a takeover holds it.
+    /// Puts a task into a queue of this node under the given id. It does not reach the matching engine yet if its shard
+    /// has no quorum, or if it must leave its sticky queue for another version's workers.
+    ///
+    /// During a takeover, after queues have changed owners, a task whose order matters is held until all shards have
+    /// offered their tasks.
     fn enqueue_as(
         &self,
         inner: &mut Inner,
@@ -460,6 +469,7 @@ impl Dispatch {
         };
         metrics.offered(!outputs.is_empty(), has_pollers);
 
+        // While `offering` is set, a delivery of this task counts as a sync match in the metrics.
         inner.offering = Some(id);
         self.carry_out(inner, outputs, now);
         inner.offering = None;
@@ -561,7 +571,8 @@ impl Dispatch {
         self.poll_for(None, queue, poller, now)
     }
 
-    /// Like [`Self::poll`], on behalf of an authenticated caller. The id of `poller` is assigned here.
+    /// Adds a poll to a queue of this node, and returns the handle on which it waits for a task. `principal` is the
+    /// authenticated caller, for the history events of the task's start. The id of `poller` is assigned here.
     pub(crate) fn poll_for(
         &self,
         principal: Option<Principal>,
@@ -617,6 +628,8 @@ impl Dispatch {
 
     /// Takes a poll out of its queue, because a command is about to create a task for it. Also returns the poll's authenticated
     /// caller. The reservation must end with [`Self::fulfil`] or [`Self::release`].
+    ///
+    /// `None` if no poll can be reserved.
     pub(crate) fn reserve(
         &self,
         queue: &QueueKey,
@@ -742,6 +755,7 @@ impl Dispatch {
         self.offer_unstarted_again(&mut inner, now);
         inner.spilled.expire(now);
         inner.local.expire(now);
+        // Tasks that are held since the queues changed owners stop waiting for shards that have not offered theirs.
         if inner.takeover.until.is_some_and(|until| until <= now) {
             sometimes!("matching: takeover ends without a shard");
             self.release_held(&mut inner, now);
@@ -858,6 +872,7 @@ impl Dispatch {
         };
 
         if let Err(undelivered) = sent {
+            // The task's permit under the queue's concurrency limit was not used, and is given back.
             if let Some(MatchedTask::Row { group, row }) = &undelivered {
                 self.report_permit_of(inner, *group, row, What::PermitReturned, now);
             }
@@ -928,6 +943,7 @@ impl Inner {
         tasks
             .unstarted
             .retain(|_, (_, queue)| owners.is_mine(queue));
+        // Withheld rows are those of shards without a quorum, which wait outside their queues.
         withheld.rows.retain(|_, (_, queue)| owners.is_mine(queue));
         outputs
     }

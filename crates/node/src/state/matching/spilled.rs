@@ -42,7 +42,8 @@ fn total(counts: &[Count]) -> u64 {
 }
 
 impl SpilledTasks {
-    /// Stores a leader's report, and updates how fast its spilled tasks grow.
+    /// Stores a leader's report of its spilled tasks, which it keeps in their rows and has not offered yet. Also
+    /// updates a moving average of their growth, in tasks per second.
     pub(super) fn reported(
         &mut self,
         queue: QueueKey,
@@ -90,6 +91,8 @@ impl SpilledTasks {
     }
 
     /// Adds a queue's spilled tasks to `info`, which describes its offered ones. With a `version`, only those for its workers count.
+    ///
+    /// Spilled tasks are those that their leaders keep in their rows and have not offered yet.
     pub(super) fn add_to(
         &self,
         mut info: QueueInfo,
@@ -115,6 +118,7 @@ impl SpilledTasks {
                     .find(|(priority, ..)| *priority == count.priority)
                 {
                     Some((_, backlog, _)) => *backlog += tasks,
+                    // Reports have no ages, so a priority with only spilled tasks gets the age zero.
                     None => levels.push((count.priority, tasks, Duration::ZERO)),
                 }
             }
@@ -127,7 +131,7 @@ impl SpilledTasks {
 }
 
 impl Dispatch {
-    /// Tells a queue's owner of a leader's spilled tasks.
+    /// Tells a queue's owner how many tasks a leader has spilled, that is, not offered yet, by priority and version.
     pub(crate) fn report_spilled(&self, report: SpillReport, now: Timestamp) {
         let SpillReport {
             group,
@@ -145,6 +149,7 @@ impl Dispatch {
                     ..TaskRow::default()
                 },
             };
+            // The stand-in is not sticky. Version 0 is that of unversioned workers.
             let version = versions::choose(&self.deployments, &queue, &stand_in, false)
                 .map_or(0, |choice| choice.version);
             *sums.entry((self.priority(priority), version)).or_default() += tasks as u64;

@@ -87,6 +87,9 @@ impl Dispatch {
     }
 
     /// Records that `group` has offered all its tasks in `epoch`, and ends the takeover once all `shards` have.
+    ///
+    /// An epoch numbers an assignment of queues to owners. The takeover is the time after such a change, in which tasks
+    /// whose order matters are held back.
     pub(super) fn note_all_offered(
         &self,
         inner: &mut Inner,
@@ -109,7 +112,8 @@ impl Dispatch {
         }
     }
 
-    /// Ends the takeover, and offers the held tasks by priority and age.
+    /// Ends the takeover, and offers the tasks that were held back since the queues changed owners, by priority and
+    /// age.
     pub(super) fn release_held(&self, inner: &mut Inner, now: Timestamp) {
         inner.takeover.is_holding = false;
         inner.takeover.until = None;

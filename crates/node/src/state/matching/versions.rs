@@ -76,7 +76,9 @@ pub(super) fn choose(
     };
     let version = match &run_version {
         Some(pinned) if is_pinned && serves_queue(pinned) => key_of(pinned),
+        // The sticky worker is of the version that the run is leaving.
         _ if sticky && !is_pinned && target_version != run_version => return None,
+        // The key 0 stands for unversioned workers.
         _ => target_version.as_ref().map_or(0, key_of),
     };
 
@@ -159,8 +161,10 @@ impl Dispatch {
                 self.offer_locked(inner, MatchedTask::Row { group, row }, queue, now);
             }
             MatchedTask::Query(pending) => pending.sticky_unavailable(),
+            // A task that has started is handed to its reserved poll, and waits in no queue.
             MatchedTask::Started(_) => {}
             MatchedTask::RemoteQuery(query) => {
+                // The caller waits on another node. The notice names the query by its id, and needs no group or queue.
                 let what = Some(What::StickyUnavailable(query.id));
                 self.outbox.push(
                     query.node,

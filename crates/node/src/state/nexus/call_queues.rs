@@ -133,6 +133,8 @@ impl CallQueues {
         }
     }
 
+    /// Queues the call of a row behind the others to its destination, unless it waits or is under way already. The
+    /// call's ticket is its place in the order of arrival.
     fn enqueue(&self, inner: &mut Inner, group: u32, row: TaskRow) {
         let key = (group, row.sequence);
         if inner.tickets.contains_key(&key) {
@@ -149,10 +151,12 @@ impl CallQueues {
             kind: row.kind,
             sequence: row.sequence,
         };
+        // In the row of a call, `task_queue` holds the name of the destination.
         let destination = Destination {
             namespace_id: row.namespace_id,
             name: row.task_queue,
         };
+        // With the time zero, the next `take` looks at this destination at once.
         inner.due.insert((Duration::ZERO, destination.clone()));
         let queue = inner.queues.entry(destination).or_default();
         queue.waiting.insert(ticket, call);
@@ -230,6 +234,7 @@ impl CallQueues {
             }
         }
 
+        // Destinations that have long been idle are forgotten, with the failures that their breakers have counted.
         if now >= *swept + IDLE_FOR.get() {
             *swept = now;
             queues.retain(|_, queue| !queue.is_idle() || now < queue.used + IDLE_FOR.get());
@@ -274,6 +279,7 @@ impl CallQueues {
     pub(crate) fn ended(&self, call: &QueuedCall) -> bool {
         let mut inner = lock(&self.inner);
         let key = (call.group, call.row.sequence);
+        // The row has no ticket, or another one, if it was removed or added again while the call was under way.
         let is_wanted = inner.tickets.get(&key) == Some(&call.ticket);
         if is_wanted {
             inner.tickets.remove(&key);
@@ -286,6 +292,7 @@ impl CallQueues {
         };
         queue.running -= 1;
         if !queue.waiting.is_empty() {
+            // With the time zero, the next `take` looks at this destination at once.
             inner.due.insert((Duration::ZERO, destination));
             self.changed.notify_one();
         } else if queue.is_idle() && queue.breaker.is_clear() {
@@ -316,6 +323,7 @@ impl Queue {
             && let Some((ticket, call)) = self.waiting.pop_first()
         {
             self.running += 1;
+            // A waiting call keeps only the key of its row in memory, so the other fields stay empty here.
             let row = TaskRow {
                 namespace_id: destination.namespace_id.clone(),
                 task_queue: destination.name.clone(),

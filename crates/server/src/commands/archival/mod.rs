@@ -85,6 +85,7 @@ async fn stop(client: &ClientFlags) -> Result<(), ArchivalError> {
     Ok(())
 }
 
+/// `archival start`: tells the cluster where to move expired histories, and prints how to enable that for a namespace.
 async fn start(flags: &Start) -> Result<(), ArchivalError> {
     let address = absolute_address(&flags.place)?;
     let key_file = flags
@@ -112,6 +113,7 @@ async fn start(flags: &Start) -> Result<(), ArchivalError> {
     Ok(())
 }
 
+/// `archival status`: prints where expired histories go, and the problems that the nodes report with that.
 async fn show_status(client: &ClientFlags, is_json: bool) -> Result<(), ArchivalError> {
     let status = status::of(&Target::new(&client.connect, None)?).await?;
     let problems: Vec<String> = status.nodes.iter().filter_map(problem_of).collect();

@@ -67,6 +67,8 @@ pub struct Show {
 
 impl Source {
     /// Opens the location, and finds the folders of the namespace in it. Fails if there is none.
+    ///
+    /// A namespace that was deleted and registered again has one folder for each registration.
     async fn open(&self) -> Result<(Location, Vec<NamespaceFolder>), ArchivalError> {
         let name = self.namespace.clone().or_else(|| {
             std::env::var(NAMESPACE)

@@ -77,6 +77,7 @@ impl Decision {
             .map(|grant| grant.parse())
             .collect::<Result<_, _>>();
         let grants = grants.map_err(|reason| AuthCommandError::UnknownRole { reason })?;
+        // Only the name is taken from `admin`: its grants are replaced by the reported ones.
         let caller = Caller {
             grants,
             ..Caller::admin(CallerKind::Anonymous, identity.name.clone())
@@ -84,6 +85,7 @@ impl Decision {
 
         let least_role =
             |rights: Rights| rights.least_role().map_or("", mainstay_access::Role::name);
+        // An empty scope means that the method is about no single namespace.
         let (scope, needs_text) = match needs {
             Needs::Nothing | Needs::Credentials => ("", ""),
             Needs::AnyRole => ("", "any role"),

@@ -20,6 +20,8 @@ pub struct Enforce {
     pub client: ClientFlags,
 }
 
+/// Requires authentication on every port, or with `--off` ends that, and prints the server's remarks. A dry run changes
+/// nothing, and shows which recent callers would be denied.
 pub async fn run(flags: &Enforce, is_json: bool) -> Result<(), AuthCommandError> {
     let target = Target::new(&flags.client.connect, None)?;
     let request = EnforceAccessRequest {

@@ -23,6 +23,8 @@ pub struct Hash {
     pub new: bool,
 }
 
+/// Prints the hash of an API key that it reads, or with `--new` of one that it generates. In text output a new key goes
+/// to stderr, so that stdout has only the hash.
 pub fn run(flags: &Hash, is_json: bool) -> Result<(), AuthCommandError> {
     let key = if flags.new {
         ApiKey::new([

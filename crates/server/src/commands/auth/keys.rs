@@ -91,6 +91,7 @@ pub async fn run(command: &KeyCommand, is_json: bool) -> Result<(), AuthCommandE
     }
 }
 
+/// `auth key create`: has the server create a key, prints its secret, and warns of grants that match no namespace.
 async fn create(flags: &Create, is_json: bool) -> Result<(), AuthCommandError> {
     let request = CreateKeyRequest {
         name: flags.name.clone(),
@@ -165,6 +166,8 @@ fn lifetime(flags: &Create) -> Result<u64, AuthCommandError> {
     }
 }
 
+/// `auth key rotate`: gives a key a new secret, and prints it. The previous secret stays valid for the time of
+/// `--overlap`.
 async fn rotate(flags: &Rotate, is_json: bool) -> Result<(), AuthCommandError> {
     let target = Target::new(&flags.client.connect, None)?;
     let request = RotateKeyRequest {
@@ -219,6 +222,7 @@ async fn show_secret(
     tell(format_args!("\n{}", snippets.trim_end()));
 }
 
+/// `auth key revoke`: revokes a key, and prints which one it was.
 async fn revoke(flags: &Revoke, is_json: bool) -> Result<(), AuthCommandError> {
     let target = Target::new(&flags.client.connect, None)?;
     let request = RevokeKeyRequest {
@@ -241,6 +245,8 @@ async fn revoke(flags: &Revoke, is_json: bool) -> Result<(), AuthCommandError> {
     Ok(())
 }
 
+/// `auth key list`: prints the keys whose roles the caller could grant. Text output also warns of grants for namespaces
+/// that do not exist.
 async fn list(flags: &ClientFlags, is_json: bool) -> Result<(), AuthCommandError> {
     let target = Target::new(&flags.connect, None)?;
     let response = target.admin().await?.list_keys(ListKeysRequest {}).await;
@@ -284,6 +290,7 @@ async fn warn_of_waiting_grants(target: &Target, keys: &[KeyRecord], now: Timest
     }
 }
 
+/// The keys as a text table, one line each. `now` decides which have expired.
 fn table(keys: &[KeyRecord], now: Timestamp) -> String {
     let name_width = column_width("name", keys.iter().map(|key| key.name.as_str()));
     let creator_width = column_width("created by", keys.iter().map(creator));

@@ -51,6 +51,7 @@ pub fn run(global: &Global, command: &UiCommand) -> Result<(), AuthCommandError>
             .clone()
             .unwrap_or_else(|| reachable(&login.address, grpc_address.as_deref()));
         let address = address.trim_end_matches('/');
+        // The secret is empty if the web interface requires no login.
         let link = match login.secret.as_str() {
             "" => format!("{address}/"),
             secret => format!("{address}/login/link?secret={secret}"),

@@ -82,6 +82,7 @@ pub fn run(global: &Global, command: &AuthCommand) -> Result<(), AuthCommandErro
             AuthCommand::Sessions {
                 command: SessionsCommand::End(flags),
             } => end_sessions(flags, is_json).await,
+            // These have returned above.
             AuthCommand::Hash(_) | AuthCommand::Try(_) => Ok(()),
         }
     })

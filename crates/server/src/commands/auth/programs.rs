@@ -33,6 +33,7 @@ pub async fn snippets(target: &Target, flags: &ConnectFlags, grants: &[String]) 
         }
     };
 
+    // The snippets name a CA file only with TLS: the one that this command used, or a default name for a private CA.
     let ca = match configured_ca(flags).filter(|_| target.address().is_some()) {
         _ if !has_tls => None,
         Some(path) => Some(path),
@@ -154,6 +155,7 @@ impl TlsOptions {
         }
     }
 
+    /// Each SDK's code for trusting the CA whose certificate is in the file `path`.
     fn private_ca(path: &str) -> Self {
         Self {
             shell: format!(

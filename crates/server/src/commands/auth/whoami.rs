@@ -26,6 +26,7 @@ pub async fn fetch(target: &Target) -> Result<WhoAmIResponse, ClientError> {
     Ok(response.into_inner())
 }
 
+/// The text of `auth whoami`: the caller's name, how and until when it is authenticated, and its roles.
 fn describe(identity: &WhoAmIResponse) -> String {
     let credential = match identity.kind.as_str() {
         "anybody" => {
@@ -48,6 +49,7 @@ fn describe(identity: &WhoAmIResponse) -> String {
     } else {
         identity.grants.join(" ")
     };
+    // `asked_for_credentials` says whether this port refuses callers without credentials.
     let open_port_note = if identity.asked_for_credentials {
         ""
     } else {

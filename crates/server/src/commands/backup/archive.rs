@@ -164,6 +164,7 @@ pub fn start(flags: &Start) -> Result<(), BackupError> {
         let Some(failure) = await_opening(&target, &record).await? else {
             return Ok(());
         };
+        // An empty record turns continuous backup off.
         put(&target, ArchiveRecord::default()).await?;
         Err(failure)
     })?;
@@ -295,6 +296,7 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
         return "continuous backup is off; to start it: mainstay backup start DIRECTORY|URL\n"
             .into();
     };
+    // A successor is the cluster that a standby became when it was promoted.
     if let Some(fence) = status
         .fence
         .as_ref()
@@ -335,6 +337,7 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
         }
     }
 
+    // With a lease, the cluster stops working when it has not reached the archive for that long.
     if record.lease_s != 0 {
         text += &format!(
             "the cluster holds a lease of {} seconds on it\n",

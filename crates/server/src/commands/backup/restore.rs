@@ -77,6 +77,7 @@ fn restore_backup(flags: &Restore, key: Option<&Key>) -> Result<(), BackupError>
     }
 
     let manifest = mainstay_backup::verify(directory, key)?;
+    // A sealed backup is encrypted. Its checksums can be verified without the key, but it cannot be restored.
     if let (Some(sealed), None) = (&manifest.sealed, &key) {
         return Err(Problem::NeedsKey {
             path: directory.clone(),
@@ -94,6 +95,7 @@ fn restore_backup(flags: &Restore, key: Option<&Key>) -> Result<(), BackupError>
         shards: manifest.shards,
         replicas: manifest.replicas,
     };
+    // Only the restore of an archive can be resumed. An unfinished one of a single backup starts over.
     let can_resume = |_: &Path| false;
     create_data_dir(&flags.data_dir, shape, can_resume, |first| {
         mainstay_backup::restore(directory, key, first)
@@ -148,6 +150,7 @@ fn restore_archive(flags: &Restore, key: Option<Key>) -> Result<(), BackupError>
         ));
     } else {
         check_free_space(copy.bytes, &flags.data_dir)?;
+        // This file marks an unfinished restore.
         if flags.data_dir.join(MARK).exists() {
             say(
                 "the unfinished restore in the data directory cannot be resumed to this restore point; starting over",
@@ -208,8 +211,8 @@ async fn check_not_future(
     Err(BackupError::TimeInFuture { at, now })
 }
 
-/// Creates the data directory, opens its stores, and has `fill` write the restored data into them. See [`create::make`]
-/// for `can_resume`.
+/// Creates the data directory, opens its stores, and has `fill` write the restored data into them. `can_resume` says
+/// whether the state that an unfinished restore has left can be used; see [`create::make`].
 fn create_data_dir(
     path: &Path,
     shape: ClusterShape,
@@ -227,6 +230,7 @@ fn create_data_dir(
             state,
         })
         .map_err(|problem| {
+            // The next restore may be able to resume after an interruption. What a failure leaves is useless.
             if problem.is_interruption() {
                 FillError::Interrupted(problem.into())
             } else {

@@ -46,6 +46,7 @@ pub fn run(flags: &Verify) -> Result<(), BackupError> {
     }
 }
 
+/// Verifies a single backup, and prints what it holds. `--replay` is refused, since only an archive has a log.
 fn verify_backup(flags: &Verify, key: Option<&Key>) -> Result<(), BackupError> {
     let directory = &flags.directory;
     if flags.replay {
@@ -68,6 +69,8 @@ fn verify_backup(flags: &Verify, key: Option<&Key>) -> Result<(), BackupError> {
     Ok(())
 }
 
+/// Verifies the archive of a continuous backup, and prints a summary. With `--replay` it also checks that the log after
+/// each full copy leads to the next copy.
 fn verify_archive(flags: &Verify, key: Option<Key>) -> Result<(), BackupError> {
     let address = flags.directory.to_string_lossy();
     let mut runtime = TokioRuntime::new(1);

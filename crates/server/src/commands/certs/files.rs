@@ -90,6 +90,7 @@ pub fn write_certificates(path: &Path, text: &str) -> Result<(), CertsError> {
 }
 
 /// Replaces a file atomically: writes and syncs a temporary file, then renames it.
+/// `mode` is the new file's Unix permissions.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
     let failed = |source| CertsError::Write {
         path: path.to_owned(),

@@ -65,7 +65,7 @@ pub fn file(path: &Path, now: Duration) -> Result<Inspection, CertsError> {
     Ok(inspection)
 }
 
-/// Inspects only the validity period.
+/// Reads a certificate file, and inspects only the validity period. `now` is the time since the Unix epoch.
 pub fn dated(path: &Path, now: Duration) -> Result<Inspection, CertsError> {
     let Some(mut chain) = Chain::new(files::parse(path)?) else {
         return Err(CertsError::EmptyFile {
@@ -197,6 +197,9 @@ impl Inspection {
     }
 
     /// Reports a key beside the certificate that does not match or is world-readable, and a node's missing key.
+    ///
+    /// A node has two certificates: [`Kind::Node`] is its server certificate, and [`Kind::Peer`] is for mTLS between
+    /// nodes.
     fn check_key(&mut self, path: &Path) {
         let key = path.with_extension("key");
         if !key.exists() {
@@ -267,6 +270,8 @@ impl Inspection {
 
     /// Checks that a CA file holds a CA, and not the CA of nodes under another name: a key that signs client certificates
     /// must not be able to impersonate a node.
+    ///
+    /// `of_nodes` is the file of the CA of nodes, if there is one beside `path`.
     fn check_authority(&mut self, path: &Path, of_nodes: Option<PathBuf>) {
         if !self.chain.leaf.is_ca {
             self.problems.push(format!(

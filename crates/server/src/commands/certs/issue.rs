@@ -60,6 +60,7 @@ pub fn authority(purpose: &str, lifetime: Duration) -> Result<Pair, CertsError> 
         .collect();
 
     let mut template = params(&format!("Mainstay {purpose} {suffix}"), now() + lifetime);
+    // With the path length 0 it can sign no intermediate CA.
     template.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     template.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
@@ -118,6 +119,7 @@ impl Authority {
 
         let server = ExtendedKeyUsagePurpose::ServerAuth;
         let client = ExtendedKeyUsagePurpose::ClientAuth;
+        // A peer certificate is for connections between nodes, in which a node may be either side.
         template.extended_key_usages = match holder {
             Subject::Node(..) => vec![server],
             Subject::Peer(..) => vec![server, client],

@@ -30,6 +30,7 @@ pub fn is_good_for_long(directory: &Path) -> bool {
 /// Creates or renews the server certificate and the peer certificate of a node.
 pub fn node(flags: &CreateNode) -> Result<Outcome, CertsError> {
     let name = &flags.name;
+    // A name may contain these characters besides letters and digits.
     check_name(name, "-_.")?;
 
     let ca_directory = &flags.issue.directory.dir;
@@ -133,6 +134,7 @@ pub fn client(flags: &CreateClient) -> Result<Outcome, CertsError> {
     let name = &flags.name;
     let directory = &flags.issue.directory.dir;
     check_name(name, "-_.@")?;
+    // The client's files are named after it, and must not replace those of the CAs or the node.
     if files::FIXED.contains(&name.as_str()) {
         return Err(CertsError::ReservedName { name: name.clone() });
     }

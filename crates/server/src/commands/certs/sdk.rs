@@ -69,6 +69,7 @@ impl Paths {
     }
 }
 
+/// A `temporal` command line that lists workflows over this connection.
 fn command(connection: &Connection<'_>, namespace: &str) -> String {
     let Paths { ca, pair } = Paths::of(connection);
 
@@ -93,6 +94,7 @@ fn command(connection: &Connection<'_>, namespace: &str) -> String {
     line
 }
 
+/// Python code that opens this connection.
 fn python(connection: &Connection<'_>, namespace: &str) -> String {
     let Paths { ca, pair } = Paths::of(connection);
 
@@ -124,6 +126,7 @@ fn python(connection: &Connection<'_>, namespace: &str) -> String {
     )
 }
 
+/// Go code that opens this connection.
 fn go(connection: &Connection<'_>, namespace: &str) -> String {
     let Paths { ca, pair } = Paths::of(connection);
 
@@ -151,6 +154,7 @@ fn go(connection: &Connection<'_>, namespace: &str) -> String {
     )
 }
 
+/// TypeScript code that opens this connection.
 fn typescript(connection: &Connection<'_>, namespace: &str) -> String {
     let Paths { ca, pair } = Paths::of(connection);
 

@@ -107,6 +107,8 @@ fn of_file(path: &Path, now: Duration) -> Result<Report, CertsError> {
     })
 }
 
+/// Inspects every certificate file in a directory. An unreadable file is listed in the report, and does not stop the
+/// rest.
 fn of_directory(directory: &Path, now: Duration) -> Result<Report, CertsError> {
     let paths = files::certificates(directory)?;
     if paths.is_empty() {
@@ -200,6 +202,8 @@ fn describe_kind(kind: Kind) -> &'static str {
     }
 }
 
+/// The report for a terminal: each certificate with its notes and problems, and then, if it concerns clients, how they
+/// connect.
 fn text(report: &Report, namespace: &str, now: Duration) -> String {
     let mut text = String::new();
     for inspection in &report.inspections {
@@ -247,6 +251,7 @@ fn text(report: &Report, namespace: &str, now: Duration) -> String {
     text.trim_end().to_owned()
 }
 
+/// The report for `-o json`. The top-level `problems` has only the files that could not be read.
 fn json(report: &Report, namespace: &str, now: Duration) -> Value {
     let certificates = report.inspections.iter().map(|inspection| {
         let subject = &inspection.chain.leaf.subject;

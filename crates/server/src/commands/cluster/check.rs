@@ -85,8 +85,8 @@ fn remark_on_even_count(nodes: &[NodeStatus]) -> Option<String> {
     })
 }
 
-/// The remarks of a node, each after the node's name unless it is about the whole cluster. The hold of a restored cluster
-/// is left out, since it is listed as a problem.
+/// The remarks of a node, each after the node's name unless it is about the whole cluster. The remark that a restored
+/// cluster still waits for `cluster release` is left out, since that is listed as a problem.
 pub fn remarks(node: NodeStatus) -> impl Iterator<Item = String> {
     let name = node
         .member

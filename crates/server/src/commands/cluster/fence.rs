@@ -36,6 +36,8 @@ pub struct Fence {
 }
 
 /// Fences the cluster, and waits until its archive has everything.
+///
+/// A fenced cluster starts no new work. Running tasks may still report their results for the time of `--drain`.
 pub fn run(flags: &Fence) -> Result<(), FenceError> {
     let target = Target::new(&flags.client.connect, None)?;
     let fence = TokioRuntime::new(1).block_on(async {
@@ -44,6 +46,7 @@ pub fn run(flags: &Fence) -> Result<(), FenceError> {
         let request = FenceClusterRequest {
             drain_ms: flags.drain.saturating_mul(1_000),
         };
+        // The server first takes a restore point, and answers `Aborted` if that collides with one of its archiver.
         let mut attempts = 1;
         while let Err(status) = target.admin().await?.fence_cluster(request).await {
             if status.code() != Code::Aborted || attempts == ATTEMPTS_MAX {
@@ -59,6 +62,7 @@ pub fn run(flags: &Fence) -> Result<(), FenceError> {
 
     match fence.phase() {
         Phase::Open => return Err(FenceError::LiftedMeanwhile),
+        // A standby has been promoted already.
         Phase::Superseded => say(mainstay_shard::describe_fence(&fence)),
         _ => say(
             "the cluster is fenced, and its archive has everything. Next: mainstay standby promote; to cancel: mainstay cluster release",
@@ -105,8 +109,8 @@ fn archive_problem(status: &GetClusterStatusResponse) -> Option<&str> {
     }
 }
 
-/// Waits until the fence is open or superseded, or the archiver reports that it has archived this fence. `advice` ends the
-/// message if that takes too long.
+/// Waits until the fence is lifted (`Open`), a standby is promoted (`Superseded`), or the archiver reports that it has
+/// archived this fence. `drain` extends the wait, and `advice` ends the message if it takes too long.
 async fn await_settled(
     target: &Target,
     drain: Duration,
@@ -158,7 +162,11 @@ pub async fn lift(
     }
 }
 
-/// One attempt of [`lift`], which assumes that `fence` is current.
+/// One attempt to lift the cluster's fence, which assumes that `fence` is current. It waits until the cluster works
+/// again.
+///
+/// A fence is superseded once a standby was promoted. Lifting it lets two clusters serve the same workflows, so the
+/// operator must name the promoted one with `--beside`.
 async fn try_lift(
     target: &Target,
     fence: &FenceRecord,

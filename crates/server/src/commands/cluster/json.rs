@@ -154,6 +154,7 @@ fn node<'a>(status: &GetClusterStatusResponse, node: &'a NodeStatus) -> Node<'a>
     }
 }
 
+/// One replica's view of its Raft group, as it is printed. `fenced` says why the replica is not trusted, if it is not.
 fn group(status: &GroupStatus) -> Group<'_> {
     let GroupStatus {
         group,

@@ -36,6 +36,8 @@ pub fn run(
     runtime.block_on(change_member(change, flags, replacement, forced_cluster))
 }
 
+/// Requests the change of a member, and prints its progress until it is done. `replacement` is the node that takes
+/// over, and `forced_cluster` the cluster id that confirms `--force-quorum-loss`.
 async fn change_member(
     change: MemberChange,
     flags: &MemberFlags,
@@ -115,7 +117,8 @@ fn progress(
     }
 }
 
-/// A removal is done when the node is no member any more.
+/// The progress of a node's removal, which is done when no member has its id. `node_id` is the id that the node had
+/// before the request, or `None` if it was not found.
 fn removal_progress(
     status: &GetClusterStatusResponse,
     name: &str,
@@ -180,6 +183,7 @@ fn join_progress(status: &GetClusterStatusResponse, name: &str, must_vote: bool)
 
     // In a large cluster a node gets only a share of the groups, so it is compared with those that it runs.
     let has_all_replicas = replicas == node.groups.len();
+    // A shard is placed when its group has exactly the members that are assigned to it.
     let is_settled =
         status.next_move.is_empty() && status.replicas.iter().all(|replicas| replicas.placed);
     let has_enough_votes = !must_vote || votes > 0;

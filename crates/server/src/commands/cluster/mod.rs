@@ -29,6 +29,7 @@ use flags::ClusterCommand;
 pub fn run(global: &Global, command: ClusterCommand) -> Result<(), ClusterError> {
     match command {
         ClusterCommand::Dev(flags) => Ok(dev::run(global, &flags)?),
+        // `status` is `nodes` without `--watch`.
         ClusterCommand::Status(flags) => status::run(global, &flags, false, status::nodes),
         ClusterCommand::Nodes(flags) => {
             status::run(global, &flags.client, flags.watch, status::nodes)
@@ -38,6 +39,7 @@ pub fn run(global: &Global, command: ClusterCommand) -> Result<(), ClusterError>
         }
         ClusterCommand::Check(flags) => check::run(global, &flags),
         ClusterCommand::ClearAlarm(flags) => Ok(clear_alarm::run(&flags)?),
+        // The last two arguments are the replacing node of `replace`, and the cluster id of a forced `remove`.
         ClusterCommand::Add(flags) => members::run(MemberChange::Add, &flags, None, None),
         ClusterCommand::Promote(flags) => members::run(MemberChange::Promote, &flags, None, None),
         ClusterCommand::Remove(flags) => {

@@ -17,6 +17,7 @@ pub fn run(flags: &MoveShard) -> Result<(), ClusterError> {
     runtime.block_on(move_replica(flags))
 }
 
+/// Requests the move of a shard's replica, and prints its progress until it is done or the time to wait has passed.
 async fn move_replica(flags: &MoveShard) -> Result<(), ClusterError> {
     let MoveShard {
         shard,
@@ -37,7 +38,8 @@ async fn move_replica(flags: &MoveShard) -> Result<(), ClusterError> {
     let requested = response.into_inner().replicas.unwrap_or_default();
 
     let progress = |status: &GetClusterStatusResponse| {
-        // A newer version means that the cluster has gone on to another placement.
+        // The move is done when the group has exactly its assigned members (`placed`). A newer version means that the
+        // cluster has gone on to another assignment.
         let current = status
             .replicas
             .iter()

@@ -87,6 +87,7 @@ pub fn run(flags: &Recover) -> Result<(), RecoverError> {
         .map_or(0, |directory| directory.identity.shards);
     let mut remains = SurvivingReplicas::of(&survivors, shards)?;
 
+    // `--diverged` saves a node whose cluster still runs, and so does not retire it.
     match &flags.diverged {
         Some(backup) => save_diverged(&mut remains, &directories, backup, key.as_ref()),
         None => recover(flags, &mut remains, &directories, key.as_ref()),
@@ -115,6 +116,9 @@ fn save_diverged(
 }
 
 /// Recovers from the loss of a quorum. Without `--accept-loss` it only reports what is left.
+///
+/// With it, the survivors' directories are marked so that no server starts on them again, and their data is written as
+/// a backup, from which the operator restores a new cluster.
 fn recover(
     flags: &Recover,
     remains: &mut SurvivingReplicas,
@@ -357,6 +361,7 @@ fn check_quorum_is_lost(
         .iter()
         .map(|directory| directory.identity.node_id)
         .collect();
+    // `alive` counts the groups that have a majority of their voters among the survivors.
     if remains.alive(&ids) == remains.replicas.len() {
         return Err(RecoverError::MajoritySurvives {
             survivors: node_names(directories),

@@ -46,7 +46,10 @@ pub fn run(flags: &Release) -> Result<(), ClusterError> {
     TokioRuntime::new(1).block_on(release(flags, &target))
 }
 
+/// Lifts the cluster's fence if it has one. Otherwise it releases a restored cluster, which is held and does no work
+/// until then, unless its archive shows that another cluster may serve the same workflows.
 async fn release(flags: &Release, target: &Target) -> Result<(), ClusterError> {
+    // A dry run first, which shows what the cluster was restored from and which work is due.
     let preview = request_release(target, flags.missed, true).await?;
     let status = status::of(target).await?;
     if let Some(active) = fence::active(&status) {
@@ -62,7 +65,8 @@ async fn release(flags: &Release, target: &Target) -> Result<(), ClusterError> {
 
     let mut split_brain_check = Ok(());
     if let (Some(restored), Some(due)) = (&preview.restored, preview.due) {
-        // The server refuses a release without `--missed` if schedules have missed actions. The archive must not record that.
+        // The server refuses a release without `--missed` if schedules have missed actions. The archive must not record
+        // a release that will be refused.
         let will_release = !flags.dry_run && (due.schedules == 0 || flags.missed.is_some());
         split_brain_check = flags
             .split_brain
@@ -120,12 +124,14 @@ fn has_single_replica(status: &GetClusterStatusResponse) -> bool {
         .any(|group| group.voters.len() == 1)
 }
 
-/// Describes what a release does, or with `dry_run` would do.
+/// Describes what the release of a restored cluster does, or with `dry_run` would do: the work that has become due
+/// since its restore point, and what the operator must see to.
 fn describe(response: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> String {
     let Some(restored) = &response.restored else {
         return "this cluster works, and is not fenced\n".into();
     };
     let time = |nanos| rfc3339(Timestamp::from_nanos(nanos));
+    // A cluster that was released earlier reports no due work.
     let Some(DueWork {
         timers,
         schedules,

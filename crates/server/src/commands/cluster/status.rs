@@ -183,6 +183,7 @@ fn shard_row(status: &GetClusterStatusResponse, number: u32, replicas: &[Replica
 
     let mut applied = Vec::new();
     for Replica { node_name, status } in replicas {
+        // `fenced` says why a replica is not trusted. It has nothing to do with `cluster fence`.
         let quarantined = if status.fenced.is_empty() {
             ""
         } else {
@@ -246,7 +247,8 @@ pub fn nodes(status: &GetClusterStatusResponse) -> String {
             None => "-",
         };
 
-        // Only the table shows a hold as a state. JSON has a separate key for it, and keeps the state that scripts wait for.
+        // A restored cluster is held until `cluster release`. Only the table shows that as a state. JSON has a separate
+        // key for it, and keeps the state that scripts wait for.
         let state = match state(status, node) {
             "serves" if is_held(status) => "held",
             state => state,
@@ -291,6 +293,8 @@ fn decisions(status: &GetClusterStatusResponse, splits_max: usize) -> String {
 }
 
 /// What keeps the cluster from serving, a line each: a lost majority, a hold, a fence, and groups without a usable replica.
+///
+/// A restored cluster is held until `cluster release`. A fence stops a cluster for the switch to its standby.
 fn outages(status: &GetClusterStatusResponse) -> String {
     let mut text = String::new();
     if let Some(problem) = lost_majority(status) {

@@ -120,6 +120,7 @@ fn describe(status: &GetClusterStatusResponse) -> String {
             );
     }
 
+    // Every node knows the next level, so it rises by itself unless an operator holds it back.
     let downgrade_release = features::first_release_with(level).unwrap_or_default();
     if status.nodes.iter().any(|node| node.holds_level) {
         text += &format!(

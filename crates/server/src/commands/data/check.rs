@@ -126,7 +126,8 @@ fn check(path: &Path, repair_file: Option<&Path>) -> Result<Findings, DataError>
         ..Findings::default()
     };
 
-    // Try the lock by itself first, so that a running server is an error, and is not taken for a damaged identity.
+    // Try the lock by itself first, so that a running server is an error, and is not taken for a damaged identity. Both
+    // locks are shared, since the check only reads.
     drop(data_dir::lock_directory(path, false)?);
     let directory = match OfflineDirectory::take(path, false) {
         Ok(directory) => directory,
@@ -321,7 +322,8 @@ fn report_unapplied_logs(rows: &Rows, advice: &Advice, findings: &mut Findings) 
     }
 }
 
-/// Returns whether the node would use its replica of a group. If not, it reports why.
+/// Returns whether the node would use its replica of a group. If not, it reports why. If that cannot be read, it
+/// reports the damage and returns true, so that the rest is still checked.
 fn check_is_used(group: u32, shard: &Shard, advice: &Advice, findings: &mut Findings) -> bool {
     let reason = match offline::unusable_reason(group, &range_of(shard)) {
         Ok(None) => return true,
@@ -387,6 +389,9 @@ fn is_comparable(rows: &Rows, group: u32, audit: &Audit, advice: &Advice) -> boo
 
 /// Names the workflows that cannot be read, and says whether a single node can go on without them. `damaged` has the
 /// namespace id and the workflow id of each.
+///
+/// It also reports damage to settings and to the rows behind lists, which the same repair mends. That repair salvages
+/// the state: it copies the readable rows into a new one.
 fn report_damaged_workflows(
     rows: &Rows,
     damaged: Vec<(String, String)>,

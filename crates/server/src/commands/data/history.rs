@@ -27,6 +27,7 @@ struct RunLocation {
 
 /// Prints the history of one run.
 pub fn run(flags: &HistoryFlags) -> Result<(), HistoryError> {
+    // The lock is shared, since this only reads.
     let directory = OfflineDirectory::take(&flags.data.directory, false)?;
     let unreadable = |error| directory.unreadable(error);
     let log = directory.log().map_err(unreadable)?;
@@ -51,7 +52,8 @@ pub fn run(flags: &HistoryFlags) -> Result<(), HistoryError> {
         });
     }
 
-    // Events are printed as they are read. After an error the JSON is still closed, so that what was read can be used.
+    // All events are read, oldest first, and printed as they come. After a read error the JSON is still closed, so that
+    // what was read can be used.
     let events = Events::new().map_err(|reason| HistoryError::Json { reason })?;
     let mut separator = "{\"events\":[\n";
     let mut event_error = None;

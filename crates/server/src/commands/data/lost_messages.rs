@@ -76,6 +76,8 @@ struct Report<'a> {
 }
 
 impl Report<'_> {
+    /// Records a lost message: in the repair file if there is one, and among the findings up to [`PRINTED_MAX`]. Of the
+    /// rest only the number and the worst severity are kept.
     fn add(&mut self, lost: LostMessage) {
         let finding = Finding::new(self.rows.name_of(&lost.namespace_id), lost);
         if let Some(writer) = &mut self.writer
@@ -84,7 +86,8 @@ impl Report<'_> {
             self.write_error = writer.add(&finding).err();
         }
 
-        // What cannot be repaired would otherwise be called damage until its retention ends.
+        // A message that cannot be repaired is only a remark. Otherwise every check would report damage until the
+        // retention ends.
         let (severity, next) = match &finding.repair {
             Some(repair) => (Severity::Damage, self.advice(repair.risk)),
             None => (Severity::Remark, TOO_LATE.to_owned()),

@@ -40,6 +40,7 @@ struct DroppedWorkflow {
 
 /// Plans the repair that the flags choose, has it confirmed, copies the stores, and carries it out.
 pub fn run(flags: &RepairFlags) -> Result<(), RepairError> {
+    // The lock is exclusive, which also keeps other offline commands out.
     let directory = OfflineDirectory::take(&flags.data.directory, true)?;
     let plan = plan(&directory, flags)?;
     say(directory.title());
@@ -66,6 +67,8 @@ pub fn run(flags: &RepairFlags) -> Result<(), RepairError> {
     Ok(())
 }
 
+/// Plans the one repair that the flags choose, without changing anything. Only `--rebuild-shard` is for a cluster's
+/// node.
 fn plan(directory: &OfflineDirectory, flags: &RepairFlags) -> Result<Plan, RepairError> {
     let Repairs {
         accept_loss,
@@ -121,6 +124,7 @@ fn describe_loss(directory: &OfflineDirectory, place: &Place) -> Result<String, 
     }
 
     let log = directory.log()?;
+    // The rows are read as they are stored, without the log applied to them.
     let rows = directory.rows(None)?;
     let mut short_logs = 0;
     for group in rows.groups() {
@@ -187,6 +191,7 @@ fn plan_rebuild_lists(directory: &OfflineDirectory) -> Result<Plan, RepairError>
     let log = directory.log()?;
     let rows = directory.rows(Some(&log as &dyn LogStore))?;
     let groups = rows.groups();
+    // A group is behind if its log could not be applied to the end.
     let is_damaged =
         !rows.behind.is_empty() || groups.clone().any(|group| !rows.shard(group).is_whole());
 
@@ -328,6 +333,7 @@ fn rewrite(
     // The old state is still in the copy that was made before the repair.
     fs::remove_dir_all(&place.state)?;
     fs::rename(&new_state, &place.state)?;
+    // The directory records which log and state belong together. The next start records the new pair.
     forget_pair(&place)?;
 
     let dropped = if dropped.is_empty() {
@@ -348,6 +354,7 @@ fn salvage(
     dropped: &[DroppedWorkflow],
     path: &Path,
 ) -> Result<u64, SalvageError> {
+    // The rows are read as they are stored. The log is applied to the new state below.
     let old = directory.rows(None)?;
     let state: Arc<dyn StateStore> = Arc::new(RocksState::open(path)?);
     let mut row_count = 0;

@@ -175,6 +175,7 @@ impl DirectorySummary {
                             bytes: row.history_size_bytes,
                             events: row.history_length,
                         }),
+                        // Schedules are only counted, since they have no history.
                         _ => return true,
                     };
                     match size {
@@ -329,6 +330,7 @@ impl DirectorySummary {
 }
 
 impl Group {
+    /// The group's line in the table: its applied index, the first and last index of its log, its term, and its voters.
     fn table_row(&self) -> String {
         let name = if self.number == METADATA_GROUP {
             "metadata".into()

@@ -21,6 +21,7 @@ const ARCHIVE_LAG_MAX_NS: i64 = 300_000_000_000;
 
 /// Reports the state of archival, and of the continuous backup or else of the last single one.
 pub fn check(status: &GetClusterStatusResponse, now: Timestamp, findings: &mut Findings) {
+    // A restored cluster is held until `cluster release`. Keys that were revoked after its restore point work again.
     if is_held(status) {
         findings.remark(ABOUT, REVOKED_KEYS);
     }
@@ -31,7 +32,7 @@ pub fn check(status: &GetClusterStatusResponse, now: Timestamp, findings: &mut F
         );
     }
 
-    // `cluster check` already reports a fenced cluster. Its archive is closed, and not behind.
+    // After the promotion of its standby the archive is closed, and not behind. `cluster check` reports the fence.
     let has_successor = status
         .fence
         .as_ref()

@@ -66,7 +66,8 @@ pub fn run(cli: &Command, global: &Global, flags: &DoctorFlags) -> ExitCode {
     }
 }
 
-/// Does all that [`run`] does, except for the exit code.
+/// Runs all checks, prints the findings, and writes the support bundle if one is requested. The caller derives the exit
+/// code from the returned findings.
 async fn diagnose(
     cli: &Command,
     global: &Global,
@@ -74,8 +75,8 @@ async fn diagnose(
 ) -> Result<Findings, DoctorError> {
     let is_json = wants_json(global)?;
 
-    // Finding the subject may change the working directory to the server's. So everything that takes a relative path
-    // from the operator comes first.
+    // The subject is the server that the checks are about. Finding it may change the working directory to the server's,
+    // so everything that takes a relative path from the operator comes first.
     let bundle_path = flags.bundle.as_ref().map(subject::absolute);
     let log_path = flags.log.as_ref().map(subject::absolute);
     let listeners = processes::listeners();

@@ -57,6 +57,7 @@ fn redact_line(line: &str) -> String {
 
 /// Redacts an API key, a JWT, or the credentials of a URL.
 fn redact_word(word: &str) -> String {
+    // API keys and metric names both begin with `mainstay_`, but only a key has such a long part.
     if let Some(start) = word.find("mainstay_")
         && word[start..]
             .split('_')

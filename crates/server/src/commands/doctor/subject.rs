@@ -82,6 +82,7 @@ impl Subject {
                 .and_then(|listener| listener.process.clone().filter(processes::is_server)),
         };
 
+        // Without a configuration file, the settings come from the command line of the running server.
         if subject.start.is_none()
             && let Some(process) = subject.process.clone()
         {

@@ -87,6 +87,8 @@ impl Connections {
 }
 
 impl Host for Connections {
+    /// Makes a unary gRPC call with an encoded request to the source or the target. A failure of the transport becomes
+    /// `UNAVAILABLE`.
     fn send(
         &self,
         side: Side,

@@ -31,6 +31,8 @@ pub fn run(global: &Global, flags: &MigrateFlags) -> Result<(), MigrateError> {
     TokioRuntime::new(1).block_on(migrate(flags, is_json))
 }
 
+/// Takes the steps that the flags ask for, and prints each namespace's report, even after a failure. Fails if a step
+/// has failed or a blocker remains.
 async fn migrate(flags: &MigrateFlags, is_json: bool) -> Result<(), MigrateError> {
     let host = Arc::new(Connections::open(flags).await?);
     let mut migrations = load(&host, flags).await?;
@@ -48,6 +50,7 @@ async fn migrate(flags: &MigrateFlags, is_json: bool) -> Result<(), MigrateError
         }
     }
 
+    // A fenced source has its activity queues and schedules paused, which the error must tell the operator.
     let is_fenced = migrations
         .iter()
         .any(|migration| migration.phase() == Phase::Fenced);
@@ -102,6 +105,9 @@ async fn load(host: &Arc<Connections>, flags: &MigrateFlags) -> Result<Vec<Migra
 }
 
 /// Aborts, finishes, prepares, or makes the cutover. A blocker ends it early without an error: the reports name it.
+///
+/// To prepare is to copy ahead while the source works. The cutover then fences the source by pausing its activity
+/// queues and schedules, copies the rest, and opens the target to clients and workers.
 async fn take_steps(
     host: &Connections,
     flags: &MigrateFlags,

@@ -30,6 +30,7 @@ pub struct Source {
 impl Source {
     /// Opens the namespace `name` in a restored directory, and applies the rest of the log in memory.
     pub fn open(path: &Path, name: &str) -> Result<Self, NamespaceError> {
+        // The lock is shared, since the import only reads.
         let directory = OfflineDirectory::take(path, false)?;
         let log = directory
             .log()
@@ -37,6 +38,7 @@ impl Source {
         let mut rows = directory
             .rows(Some(&log as &dyn LogStore))
             .map_err(|error| directory.unreadable(error))?;
+        // A group is behind if its log could not be applied to the end, so its rows are incomplete.
         if let Some((_, error)) = rows.behind.drain(..).next() {
             return Err(directory.unreadable(error).into());
         }
@@ -85,6 +87,7 @@ impl Source {
         };
         let unreadable = |error| self.directory.unreadable(error);
 
+        // All events are read, oldest first.
         let mut events = Vec::new();
         shard
             .history(&entity, run, 1, i64::MAX, false, &mut |(_, batch)| {

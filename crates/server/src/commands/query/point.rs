@@ -12,6 +12,8 @@ pub fn at_fault(text: &str, query: &str) -> String {
         return format!("{text}\n  {query}");
     };
 
+    // The server counts positions in an SQL statement that ends with the query. That has no `where` if the query is
+    // only an `ORDER BY` or `GROUP BY` clause.
     let beginning = query
         .trim_start()
         .get(..8)

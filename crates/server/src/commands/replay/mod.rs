@@ -66,6 +66,8 @@ async fn replay(flags: &ReplayFlags) -> Result<bool, ReplayError> {
         .map(|name| query_of(name, &flags.input))
         .transpose()?;
 
+    // The stand-in answers the worker's polls with the recorded histories, in place of real work. The server starts
+    // with one lock on time skipping.
     let stand_in = Arc::new(StandIn::new(Duration::from_secs(flags.timeout)));
     let server = TestServer::start(
         flags.port.unwrap_or(0),
@@ -211,6 +213,7 @@ impl Check<'_> {
                 return Ok(());
             }
 
+            // A worker that is starting adds its queues one by one, so each new queue restarts the timeout.
             if self.polled_queue_count.get() != polled.len() {
                 self.polled_queue_count.set(polled.len());
                 self.last_new_queue.set(Instant::now());
@@ -274,6 +277,7 @@ impl Check<'_> {
     /// Checks the chosen runs, or by default the running and the recently closed ones. Returns whether all have passed.
     async fn check_all(&self) -> Result<bool, ReplayError> {
         let flags = self.flags;
+        // The tally is strict: a run that does not replay fails the check.
         let filter = flags.query.clone().unwrap_or_else(|| RUNNING_FILTER.into());
         let chosen = self
             .tally(self.source.list(flags, filter), Tally::new("run", true))
@@ -348,7 +352,8 @@ impl Check<'_> {
         let tally = RefCell::new(tally);
         let limit = self.flags.limit.map_or(usize::MAX, |limit| limit as usize);
 
-        // With a limit, the first pass takes one run of each shape, since those cover the most code.
+        // Runs that took the same path through the code have the same shape. With a limit, the first pass takes one run
+        // of each shape, since those cover the most code.
         let mut shapes = BTreeSet::new();
         let mut deferred = Vec::new();
         let mut is_in_first_pass = |listed: &RunSource, run: &Run| {

@@ -181,6 +181,7 @@ impl Source {
     }
 }
 
+/// Reads a run's history from the server. Returns `None` if the run is gone, unless the user has named it (`is_named`).
 async fn read_from_server(
     target: &Target,
     channel: &Channel,

@@ -110,6 +110,7 @@ impl Tally {
     pub fn add(&mut self, name: String, run: &Run, verdict: Verdict, details: String) {
         match verdict {
             Verdict::Replays => self.replayed += 1,
+            // The code fits the history, but would have completed the run with another result.
             Verdict::OtherResult(..) => {
                 self.replayed += 1;
                 self.other_results.push(name);

@@ -34,7 +34,7 @@ impl Check<'_> {
             .map_err(|_| self.worker_timed_out(run))?;
 
         let defect = match &verdict {
-            // Locating a failure takes several replays, so it is done only for the first of a group.
+            // Alike failures form a group. Locating one takes several replays, so that is done only for the first.
             Verdict::Fails(message) if !tally.borrow().has_group(run, message) => Some(Defect {
                 message: message.clone(),
                 details: self.stand_in.locate(run).await.unwrap_or_default(),

@@ -84,6 +84,7 @@ pub fn run(global: &Global, flags: &Follow) -> Result<(), StandbyCommandError> {
             serve_probes(address, &probes).await?;
         }
 
+        // The end of stdin does not stop a standby.
         let stop = stop_signal(false).map_err(StandbyCommandError::Signals)?;
         tracing::info!(
             component = "standby",
@@ -106,7 +107,8 @@ pub fn run(global: &Global, flags: &Follow) -> Result<(), StandbyCommandError> {
             never = reporting => never,
         };
 
-        // Both steps are taken even after a failure. The flush leaves less for a promotion to apply again.
+        // Both steps are taken even after a failure. The flush leaves less for a promotion to apply again, and the last
+        // report says that the follower no longer runs.
         let flushed = standby.flush::<TokioRuntime>().await;
         let reported = directory.write(STATUS, &probes.report(false));
         ended.and(flushed)?;
@@ -161,6 +163,7 @@ async fn cluster_to_follow(
         _ => None,
     };
     let archive = Archive::find(Arc::clone(store), cluster, key).await?;
+    // Reading the last part of the log shows early whether the archive can be read with this key.
     archive.end().await?;
     Ok(archive.cluster().to_owned())
 }

@@ -113,6 +113,7 @@ pub fn run(flags: &Promote) -> Result<(), StandbyCommandError> {
 fn fate_of_primary(promotion: &Promotion) -> String {
     const LOST: &str = "what the old primary acknowledged after that is lost";
 
+    // The primary fences itself when it finds its archive closed. It does not see that in a replica of the archive.
     let is_primary_notified = promotion.is_closed && !promotion.is_replica;
     match (promotion.is_lossless, is_primary_notified, promotion.awaited_lease_s) {
         (true, true, _) => "nothing is lost, and the old primary stays fenced".into(),
@@ -134,6 +135,9 @@ fn fate_of_primary(promotion: &Promotion) -> String {
 }
 
 /// Prints the result of the promotion, and the next commands.
+///
+/// The new cluster does no work until `cluster release`, whose `--missed run` runs the actions that schedules have
+/// missed. After a promotion without the archive, the release must skip its check of the archive too.
 fn report(flags: &Promote, source: &Source, promotion: &Promotion) {
     let path = flags.data_dir.display();
     let time = rfc3339_nanos(Timestamp::from_nanos(promotion.point.taken_ns));

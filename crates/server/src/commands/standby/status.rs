@@ -74,6 +74,7 @@ impl Report {
         .to_string()
     }
 
+    /// The standby's status for a terminal: how recent its data is, its backlog, and what a promotion would risk.
     fn text(&self, now_ns: i64) -> String {
         let StandbyStatus {
             restore_point_ns,

@@ -29,8 +29,9 @@ impl Runner {
     /// Runs the tests twice, and derives the baseline, the profile and the timeout for runs with faults. Returns whether
     /// both runs passed.
     ///
-    /// The second run shows which results differ by themselves, and so cannot be compared later. `listed` are the faults
-    /// of `--faults`.
+    /// The second run shows which results differ by themselves, and so cannot be compared later. The profile is what
+    /// later runs know of the tests when they place faults. `listed` are the faults of `--faults`, and `more_time` is
+    /// added to the default timeout.
     pub(super) async fn run_without_faults(
         &mut self,
         listed: &BTreeSet<Fault>,
@@ -43,6 +44,7 @@ impl Runner {
             return Ok(false);
         };
 
+        // The mask removes the parts of workflow names that differ between runs, such as random ids.
         let mask = apply_mask(&mut first, &mut second, listed)?;
         let flags = &self.suite.flags;
         let may_differ = flags.may_differ.iter().cloned().collect();
@@ -89,6 +91,7 @@ impl Runner {
         let run = self.with_failing_tasks_allowed(&run).await?.unwrap_or(run);
         let findings = self.baseline.findings(&run.seen);
 
+        // The command has no exit status if it did not end in time.
         if run.status.is_none() {
             return Err(TestError::BaselineTimedOut {
                 seconds: run.took.as_secs(),
@@ -193,6 +196,7 @@ fn apply_mask(
 
     // A file of faults from an earlier release names workflows without a learned mask. If more of its names are found
     // that way, no mask is used.
+    // The 0 in a key selects the first server that had a workflow of that name.
     let count_found = |seen: &Observation| {
         listed
             .iter()

@@ -143,6 +143,7 @@ impl Runner {
             return Err(TestError::NoFaultKinds);
         }
 
+        // A `timeout` fault drops a worker's answer, and each one costs a task's timeout, so such runs get more time.
         let is_rough = flags.kinds().contains(&Kind::Timeout)
             || listed.iter().any(|fault| fault.kind == Kind::Timeout);
         let more_time = if is_rough {
@@ -195,7 +196,7 @@ impl Runner {
                 if !has_passed {
                     failed += 1;
                 }
-                // A failure that did not repeat does not count as reported, so the search goes on.
+                // Stop at the first reported failure. One that did not repeat does not count, so the search goes on.
                 if !self.reported.is_empty() && !keep_going {
                     return Ok(false);
                 }

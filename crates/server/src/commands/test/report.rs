@@ -182,6 +182,8 @@ impl<'a> Report<'a> {
             })
     }
 
+    /// Writes the workflow's histories, the index for `mainstay view`, the tests' output and the faults into
+    /// `directory`, and returns the report's text. `baseline_run` is `None` if the failed run itself had no faults.
     fn write_files(
         &self,
         flags: &TestFlags,

@@ -72,7 +72,8 @@ impl Run {
             source,
         };
 
-        // The directory has the plan and the journal. Servers that the tests start themselves find it by a variable.
+        // The directory has the plan of faults, and the journal in which servers record what they see. Servers that the
+        // tests start themselves find it by a variable.
         let name = format!(
             "run-{}-{}",
             std::process::id(),
@@ -88,6 +89,7 @@ impl Run {
             .open(directory.0.join("output"))
             .map_err(unusable)?;
 
+        // The server starts with one lock on time skipping. It takes its faults from the plan, and stores no histories.
         let server = TestServer::start(
             flags.port.unwrap_or(0),
             &flags.server,

@@ -56,6 +56,8 @@ impl SdkCache {
             Permissions::from_mode(0o700),
         )?;
 
+        // SDKs cache their server under a name with a version. The installed SDK's version is hard to find, so every
+        // likely name is linked to the launcher, a script that starts this binary.
         for minor in 0..=MINOR_MAX {
             for patch in 0..=PATCH_MAX {
                 for prefix in SDK_VERSION_PREFIXES {

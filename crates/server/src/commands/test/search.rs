@@ -88,6 +88,7 @@ impl<'a> Search<'a> {
                 };
             }
 
+            // Stop if this set failed every time, or if the remaining faults do not show the failure by themselves.
             if failed == tried || rest.is_empty() || self.shows(&rest).await != Some(true) {
                 break;
             }

@@ -89,6 +89,7 @@ impl SecureSetup {
 
         let mut new_key = None;
         if !has_key {
+            // The two zeros mean that the key does not expire, and has no rate limit.
             let request = CreateKeyRequest {
                 name: KEY_NAME.to_owned(),
                 grants: vec!["cluster:admin".to_owned()],
