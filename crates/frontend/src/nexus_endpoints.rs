@@ -241,6 +241,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 record.task_queue.clone_from(task_queue);
             }
             Some(Variant::External(External { url })) => record.url.clone_from(url),
+            // The validation below refuses a target that is missing or has no namespace.
             Some(Variant::Worker(_)) | None => {}
         }
 

@@ -163,8 +163,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         ))
     }
 
-    /// Resolves the target that a path names. Returns its namespace and endpoint in the form of a start of an operation,
-    /// as which the request is authorized, and its task queue.
+    /// Resolves the target that a path names. Returns its namespace and endpoint, and its task queue. The first two
+    /// come as a request to start an operation, because the HTTP request is authorized as such a start.
     async fn resolve_target(
         &self,
         target: Target,
@@ -287,6 +287,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         handler: &Handler,
         head: &Parts,
     ) -> Result<CallOrigin, server::Refusal> {
+        // Only a handler in this cluster has a namespace in which its sender can be authorized.
         // Another server may send credentials that are meant for a proxy or for Temporal, so they are not looked at.
         let Some(namespace_id) = handler.namespace_to_authorize() else {
             return Ok(CallOrigin::of(&head.extensions));

@@ -82,6 +82,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
 
         let answer = match frontend.authorize(&method.policy, &origin, &*request) {
             Ok(()) => {
+                // The handler gets an operator of its own only if it can add to the call's audit event.
                 let audited = frontend.with_audit(&about).map(|frontend| Self {
                     frontend: Arc::new(frontend),
                     calls: Arc::clone(&self.calls),
@@ -299,6 +300,7 @@ fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> CallRe
         ID_LENGTH_MAX,
     )?;
 
+    // No attribute may have the unspecified type, so its limit of 0 refuses it.
     let limit = if kind == Type::Unspecified {
         0
     } else {
@@ -346,7 +348,8 @@ pub(crate) fn columns() -> impl Iterator<Item = (String, Type)> {
         .flat_map(|(kind, count)| (1..=count).map(move |n| (column_name(kind, n), kind)))
 }
 
-/// Which column stands for which custom attribute. An attribute that was given without a column has the first free one of its type.
+/// Maps column names to the custom attributes that are their aliases. A column is only a name here, as Temporal's SQL
+/// stores have them. An attribute that was added without a column gets the first free one of its type.
 pub(crate) fn aliases(namespace: &NamespaceRecord) -> BTreeMap<String, String> {
     let mut aliases = namespace.search_attribute_columns.clone();
     let placed: BTreeSet<&String> = namespace.search_attribute_columns.values().collect();
@@ -410,6 +413,7 @@ pub(crate) fn update_aliases(
                         .insert(alias.to_string(), kind as i32);
                 }
             }
+            // The column has this alias already, is free already, or the alias belongs to another column.
             _ => {}
         }
     }

@@ -61,6 +61,7 @@ pub(crate) fn read(
         wait,
         ..
     } = page.ok_or_else(|| invalid("Invalid NextPageToken."))?;
+    // A "marked" run id has a suffix if the previous page ended inside a batch of events.
     let position = HistoryPosition {
         event_id,
         until_event_id,

@@ -64,8 +64,8 @@ pub(crate) fn wait_of<'a>(
     service.pre_decode_wait(namespace, timeout)
 }
 
-/// Returns the request once it is admitted. Only a small message that has arrived in one piece waits here; any other
-/// goes on at once.
+/// Returns the request once `turn`, its place in the node's queue, admits it. Only a small message that has arrived in
+/// one piece waits here; any other goes on at once.
 ///
 /// The message is read off the connection first. Unread bytes would exhaust the HTTP/2 flow-control window and block
 /// the responses of workers on the same connection.

@@ -159,6 +159,7 @@ impl Index {
         Some(descriptors)
     }
 
+    /// Answers one reflection request. A file is returned together with everything that it imports.
     fn answer(&self, lookup: &Lookup) -> LookupResult {
         let files =
             |file_name: Option<&String>| self.with_imports(file_name?).map(LookupResult::Files);

@@ -188,6 +188,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
 
         match answer {
             Some(answer) => {
+                // Whether the cluster's feature level keeps the size limit below what the newest level would allow.
                 let is_held_down = || size_max < self.size_max(service, method, features::NEWEST);
                 translate(answer, size_max, is_held_down)
             }
@@ -244,7 +245,8 @@ impl<R: Runtime, S: Service> Router<R, S> {
                 .await;
         };
 
-        // New work is shed before its deadline, and may have to wait before it is decoded.
+        // Starts and signals get a handle to the node that sheds them before their deadline. They may also have to
+        // wait before they are decoded.
         let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
             Some(service) => Arc::new(self.frontend.with_service(service)),
             None => self.frontend.clone(),

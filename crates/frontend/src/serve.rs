@@ -75,7 +75,8 @@ pub async fn serve<R, S>(
     serve_router::<R, S>(listener, Router::new(service, config), stop).await;
 }
 
-/// As [`serve`], for a router that others call as well.
+/// Serves gRPC on `listener` until `stop` resolves, like [`serve`], but with a router that the caller may also use
+/// elsewhere. Open connections then have the shutdown timeout to drain, and are aborted after it.
 pub async fn serve_router<R, S>(
     listener: R::Listener,
     router: Router<R, S>,
@@ -90,6 +91,8 @@ pub async fn serve_router<R, S>(
         ..
     } = *router.config();
     let closing = router.closing().clone();
+    // Nothing is ever sent on the channel. Each connection holds a clone of `open`, so `all_closed` resolves when the
+    // last one has ended.
     let aborting = ShutdownSignal::default();
     let (open, mut all_closed) = mpsc::channel::<Infallible>(1);
     let connections = Connections {

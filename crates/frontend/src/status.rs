@@ -116,6 +116,7 @@ pub(crate) fn not_found(text: impl Into<String>) -> Refusal {
 fn row_of_refusal(refusal: &Refusal) -> Row {
     match refusal {
         Refusal::Error(error) => row_of(error),
+        // The client sees this error in place of a denial. Only the audit log records the denial.
         Refusal::Concealed(error) => row_of(error),
         Refusal::NamespaceInvalidState {
             namespace,
@@ -162,7 +163,7 @@ fn permission_denied(text: &str, reason: &str) -> Row {
     )
 }
 
-/// What a client sees of a refusal.
+/// Converts a refusal to the gRPC status that its client sees, with details, and cut to fit into headers.
 pub fn status_of(refusal: &Refusal) -> Status {
     let row = row_of_refusal(refusal).fitted();
 
@@ -346,8 +347,11 @@ fn row_of(error: &Error) -> Row {
         ),
         Error::Aborted(_) => row(Code::Aborted),
         Error::DeadlineExceeded(_) => row(Code::DeadlineExceeded),
+        // `DiscardPending`: the replicas have yet to confirm that an earlier command of the entity was discarded.
+        // `Moved`: the shard has another leader. Both are temporary, so the client should retry.
         Error::Unavailable(_) | Error::DiscardPending | Error::Moved => row(Code::Unavailable),
         Error::Unimplemented(_) => row(Code::Unimplemented),
+        // `Discarded`: the command failed while it was applied, and was dropped.
         Error::Internal(_) | Error::Discarded => row(Code::Internal),
     }
 }

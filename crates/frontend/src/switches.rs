@@ -29,7 +29,8 @@ impl Disabled {
         eager_activities: false,
     };
 
-    /// Refuses a method if its feature is switched off, with Temporal's error.
+    /// Refuses a method if its feature is switched off, with Temporal's error. A field of `self` is true if its feature
+    /// is off.
     pub(crate) fn check(self, method: &str) -> CallResult<()> {
         let denied = |what: &str| {
             Err(Refusal::PermissionDenied(format!(

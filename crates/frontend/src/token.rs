@@ -108,6 +108,7 @@ fn of_other_server(sealed: &[u8], kind: Kind) -> Option<TaskToken> {
             ..<_>::default()
         })
     };
+    // The checksum of the seal is keyed by the other cluster, so the body is read without checking it.
     let of_mainstay = SealKey::peek(sealed)
         .and_then(|body| TaskToken::decode(body).ok())
         .filter(|token| token.kind() == kind);

@@ -65,7 +65,8 @@ impl Budget {
     }
 }
 
-/// The span of a call. It is disabled if the call is not traced.
+/// The span of a call. It is disabled if the call is not traced. `budget` limits the rate of spans for calls that have
+/// no `traceparent` header.
 pub(crate) fn call<R: Runtime>(
     budget: &Budget,
     service: &'static str,

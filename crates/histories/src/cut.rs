@@ -33,6 +33,8 @@ impl PendingWork {
         pending
     }
 
+    /// Updates the pending work by the next event of a history. `requests` holds what awaits a response from another
+    /// workflow or service; the start of a child is such a request until the child has started.
     fn apply(&mut self, event: &HistoryEvent) {
         let id = event.event_id;
         match &event.attributes {
@@ -106,8 +108,9 @@ pub struct CutPoint {
 }
 
 impl History {
-    /// The nearest possible cut at or before the event `requested`, but not before the first workflow task was scheduled.
-    /// `None` if the workflow never got a task.
+    /// Finds the last event, at or before `requested`, after which a fork can continue the history. It is never before
+    /// the first workflow task was scheduled. The result's reason says why it is not `requested`, if it is not. `None`
+    /// if the workflow never got a task.
     #[must_use]
     pub fn cut(&self, requested: usize) -> Option<CutPoint> {
         let first = 1 + self

@@ -184,6 +184,7 @@ async fn plan(source: &Place, request: &Request) -> Result<Vec<PlannedFork>, Sta
     while let Some(run) = todo.pop() {
         let pending = PendingWork::after(&run.history.events()[..run.cut.event]);
 
+        // A child is not forked if children are not wanted, the limit is reached, or it cannot be cut at that time.
         let mut forked_children = Vec::new();
         let mut terminated_children = Vec::new();
         for (initiated_event_id, child) in pending.children {

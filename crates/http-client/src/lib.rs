@@ -70,7 +70,7 @@ struct Pools {
 }
 
 impl Client {
-    /// Reads each file once, so that a mistake shows before the first request.
+    /// Creates a client. It reads each file of `options` once, so that a mistake shows before the first request.
     ///
     /// # Errors
     /// If a file cannot be used; the text names it.
@@ -147,6 +147,8 @@ impl Client {
                 .tls_backend_preconfigured(tls.clone())
         };
 
+        // "Remote" pools use the environment's proxy, and "local" ones connect directly. The "once" pools keep no idle
+        // connections.
         let [remote, remote_once] =
             [idle_max, 0].map(|idle_max| builder(idle_max).build().map_err(causes));
         let [local, local_once] =
@@ -202,6 +204,7 @@ impl Client {
             );
         }
 
+        // The shares are the node's limits for outbound calls: on idle connections, and on the memory of responses.
         let shares = request.extensions_mut().remove::<CallShares>();
         let idle_connections = shares.as_ref().map_or(0, |shares| shares.idle_connections);
         let pools = self.pools[usize::from(certificate.is_some())]
@@ -221,7 +224,8 @@ impl Client {
     }
 }
 
-/// Reads a whole response and decompresses it. A large body is counted against the share of `origin` until it is dropped.
+/// Reads a whole response and decompresses it. With `shares`, a large body is counted against the memory quota of
+/// `origin` until it is dropped, and the read waits for room in that quota.
 async fn read_response(
     mut response: reqwest::Response,
     body_size_max: usize,

@@ -22,7 +22,10 @@ pub struct Dialect {
 }
 
 impl Dialect {
-    /// What a request asks for. The query wins over `Accept`, which wins over the path.
+    /// The dialect that a request asks for. The query wins over the headers, which win over the path.
+    ///
+    /// "Shorthand" writes a payload as the JSON that it holds. `shorthand` is for the response, and follows `Accept`;
+    /// `reads_shorthand` is for the request's body, and follows `Content-Type`.
     pub fn of(path: &str, query: &str, headers: &HeaderMap) -> Self {
         let path_uses_shorthand = !path.starts_with(API_V1);
         let mut dialect = Self {

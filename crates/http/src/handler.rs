@@ -376,6 +376,7 @@ fn require_method(verb: &Method, allowed: &Method) -> Result<(), Problem> {
 }
 
 /// Builds the request of an RPC from the body, then the query, then the path. A later source overrides an earlier one.
+/// The query is ignored if the body is the whole request.
 async fn request_message<T>(
     matched: RouteMatch<'_>,
     query: &str,
@@ -389,6 +390,7 @@ where
     T::Error: std::error::Error + Send + Sync + 'static,
 {
     let RouteMatch { route, fields } = matched;
+    // Whether an object in the place of a payload is its content, unless it looks exactly like a payload.
     let eager = dialect.reads_shorthand;
 
     let mut message = match &route.body {

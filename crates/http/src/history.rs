@@ -237,6 +237,7 @@ impl Events {
             .map_err(|_| "its namespace is not a string")?
             .filter(|name| !name.is_empty());
 
+        // `waiting` has the events that were buffered behind a workflow task. They follow those of the history.
         let max = HISTORY_COUNT_MAX as usize;
         let mut raw_events = Vec::new();
         for list in [Some(events), waiting].into_iter().flatten() {
@@ -298,6 +299,7 @@ impl<B: Backend> Pages<B> {
         if self.has_elements { ",\n" } else { "[" }
     }
 
+    /// Fetches the next page of the history, and renders its events as the next elements of the JSON array.
     async fn next(&mut self) -> Result<Page, Status> {
         let answer = call::call(
             &self.backend,

@@ -16,7 +16,7 @@ const DEPTH_MAX: usize = 3;
 const JSON: &str = "application/json";
 const STATUS: &str = "google.rpc.Status";
 
-/// Builds the document.
+/// Builds the OpenAPI document: an operation for each route, the download of histories, and their schemas.
 pub(crate) fn document(api: &Api) -> Value {
     let mut schemas = Schemas::default();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
@@ -47,6 +47,7 @@ pub(crate) fn document(api: &Api) -> Value {
         );
     }
 
+    // Operations refer to this schema by name for their errors. The call adds it to the document.
     if let Some(status) = api.pool.get_message_by_name(STATUS) {
         schemas.reference(&status);
     }

@@ -121,6 +121,8 @@ pub fn run(options: Options, reach: &Arc<dyn Reach>) -> Result<Report, String> {
     report
 }
 
+/// Runs the benchmark: prepares the server, starts workers and clients, warms up, and measures. CPU time and memory are
+/// reported only if the server's process id is given.
 async fn measure(options: Arc<Options>, reach: &Arc<dyn Reach>) -> Result<Report, String> {
     let server = Server::connect(
         reach,

@@ -97,6 +97,8 @@ pub(crate) async fn measure(server: &Server, options: &Options) -> Result<Lists,
     Ok(Lists(timings))
 }
 
+/// Repeats one list or count query, at most [`REPETITIONS`] times or for [`TIME_PER_QUERY_MAX`], and returns the sorted
+/// latencies with what the last call found. `plan` is the server's query plan, which is only kept for the report.
 async fn time_query(
     client: &mut Client,
     options: &Options,

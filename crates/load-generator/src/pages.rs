@@ -68,6 +68,8 @@ pub(crate) async fn measure(
     Ok(Pages(timings))
 }
 
+/// Requests one page repeatedly, at most [`REPETITIONS`] times or for [`TIME_PER_PAGE_MAX`], and returns the sorted
+/// latencies with the page's size. Any status but 200 is an error.
 async fn time_page(
     sender: &mut SendRequest<Empty<Bytes>>,
     reach: &Arc<dyn Reach>,

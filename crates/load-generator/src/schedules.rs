@@ -93,7 +93,10 @@ pub fn run(options: ScheduleOptions, reach: &Arc<dyn Reach>) -> Result<Schedules
         .block_on(measure(options, reach))
 }
 
+/// Runs the benchmark of schedules. It creates `count` schedules that are not due soon, and measures the idle server.
+/// Then it creates `firing` schedules that are due in the same minute, and measures how late their workflows start.
 async fn measure(options: ScheduleOptions, reach: &Arc<dyn Reach>) -> Result<Schedules, String> {
+    // Two connections, and no padding of payloads.
     let server = Arc::new(Server::connect(reach, &options.namespace, 2, 0).await?);
     let process = options.pid.map(Process::of).transpose()?;
 
@@ -141,6 +144,7 @@ async fn measure(options: ScheduleOptions, reach: &Arc<dyn Reach>) -> Result<Sch
         .filter(|number| !has_started(number))
         .count() as u64;
     let surplus = (late.len() as u64 + missing).saturating_sub(options.firing);
+    // A hash of how many workflows each schedule started, for comparing runs of the benchmark.
     let digest = starts.iter().fold(0, |digest, (number, delays)| {
         fnv_mix(fnv_mix(digest, *number), delays.len() as u64)
     });
@@ -190,6 +194,8 @@ async fn create(
     Ok(())
 }
 
+/// The request for a schedule that acts once, at the first full minute from `due_s - 1` on, in seconds since the
+/// epoch. Its workflow type and task queue are named after the benchmark's run and `label`.
 fn create_request(
     server: &Server,
     label: &str,

@@ -199,6 +199,7 @@ async fn activity_tasks(server: Arc<Server>) {
             namespace: server.namespace.clone(),
             ..Default::default()
         };
+        // If the completion is lost, the activity times out and the server retries it.
         let _ = client.respond_activity_task_completed(request).await;
     }
 }

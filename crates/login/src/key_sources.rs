@@ -191,8 +191,8 @@ fn parse_jwk(key: &Jwk) -> Option<Key> {
 }
 
 impl Source {
-    /// Fetches the keys, and advances the epoch if they changed. A failure keeps the cached keys, and is logged unless
-    /// it repeats the previous one.
+    /// Fetches the keys. If they changed, it raises the epoch, which counts changes of what authentication depends on.
+    /// A failure keeps the cached keys, and is logged unless it repeats the previous one.
     async fn fetch(&self, fetcher: &Fetcher, now: Timestamp) {
         lock(&self.state).last_attempt = Some(now);
         let result = fetcher.get(&self.address).await.and_then(|content| {

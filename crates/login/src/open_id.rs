@@ -361,6 +361,7 @@ impl OpenId {
         }
 
         let sources = [discovery.jwks_uri.clone()];
+        // The epoch counts changes of the keys. Nothing watches those of this provider, so it gets one of its own.
         let epoch = Arc::default();
         let keys = KeySources::new(&sources, self.fetcher.clone(), DISCOVERY_TTL, &epoch, None)
             .map_err(unavailable)?;

@@ -28,7 +28,8 @@ pub struct Turns {
 }
 
 impl Turns {
-    /// Assigns the pass of a new task.
+    /// Assigns the pass of a new task: its place in stride scheduling, where the lowest pass goes first. Key 0 means no
+    /// fairness key. `self.reached` is the highest pass that was dispatched.
     pub fn next(&mut self, fairness: Fairness) -> u64 {
         self.has_seen_key |= fairness.key != 0;
         if !self.has_seen_key {

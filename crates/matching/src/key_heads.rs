@@ -27,7 +27,9 @@ impl KeyHeads {
         self.change(order.lane, key, |tasks| tasks.remove(order));
     }
 
-    /// Applies `change` to the tasks of one key and lane, and updates `firsts`. `change` returns whether it changed the set, which it must.
+    /// Applies `change` to the tasks of one fairness key in one lane, which holds the tasks of one worker version. Then
+    /// it updates `firsts`, the index of each such set's first task, which leaves out keys at their concurrency limit.
+    /// `change` returns whether it changed the set, which it must.
     fn change(
         &mut self,
         lane: LaneNumber,

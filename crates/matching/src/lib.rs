@@ -188,7 +188,8 @@ impl Matching {
             .map_or(0.0, |slot| slot.queue.dispatch_rate(now))
     }
 
-    /// Undoes a reservation that got no task: the poller returns to its old position, and the rate-limit token is refunded.
+    /// Undoes [`Self::reserve`], which took a poller out of its queue for a task that was about to be created, when
+    /// it got no task. The poller returns to its old position, and the rate-limit token is refunded.
     pub fn release(&mut self, reservation: Reservation, now: Timestamp) -> Vec<Output> {
         let Reservation {
             queue,
@@ -493,7 +494,8 @@ impl Matching {
         self.settle(number, now, out);
     }
 
-    /// Handles every queue whose deadline has passed: an idle queue is forgotten, and any other is settled.
+    /// Handles every queue whose deadline has passed. An idle queue is forgotten; any other dispatches what can go now,
+    /// and gets its next deadline.
     fn run_due(&mut self, now: Timestamp, out: &mut Vec<Output>) {
         while let Some(&(deadline, number)) = self.due.first() {
             if deadline > now {

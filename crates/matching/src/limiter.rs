@@ -88,6 +88,8 @@ impl Limiter {
             Rate::Unlimited => Ready::Now,
             Rate::Paused => Ready::Never,
             Rate::Every { interval, ahead } => {
+                // Each task moves `spent_until` forward by `interval`. A task may go while that time is at most `ahead`
+                // nanoseconds in the future, which allows a burst.
                 let next_token = self.spent_until + Duration::from_nanos(-ahead);
 
                 // Spending never causes a wait of more than one interval. A longer one means that the clock went back, or that a step of it

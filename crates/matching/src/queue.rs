@@ -238,7 +238,8 @@ impl Queue {
         assert!(removed.is_some(), "a task is where the index of tasks says");
     }
 
-    /// Takes a task out of its lane and out of all indexes. Returns `None` if no task is at that position.
+    /// Takes a task out of its lane, which holds the tasks of its worker version, and out of all indexes. Returns
+    /// `None` if no task is at that position.
     fn drop_task(&mut self, order: &Order) -> Option<TaskTraits> {
         let task = self.lanes.get_mut(order.lane)?.tasks.remove(order)?;
 
@@ -492,7 +493,7 @@ impl Queue {
     ///
     /// - `Some(Ok(_))`: this task can go now.
     /// - `Some(Err(_))`: a rate limit holds all tasks back until then.
-    /// - `None`: no poller waits for any task that can get a permit.
+    /// - `None`: no poller waits for any task that can get a permit of the concurrency limit.
     fn next_match(&self, now: Timestamp) -> Option<Result<Order, Ready>> {
         let first = self.lanes.next_match()?;
 
@@ -549,8 +550,9 @@ impl Queue {
         let mut task_id = order.id;
         let mut task = self.drop_task(&order)?;
 
-        // Passes are assigned in the order of offers, and shards offer their tasks one after the other. So a turn belongs to a key, not to a
-        // task: the key's oldest task goes now, and the task whose turn it was returns to the queue with that one's pass.
+        // A pass is a task's place in the fair order. Passes are assigned in the order of offers, and shards offer
+        // their tasks one after the other. So a turn belongs to a key, not to a task: the key's oldest task goes now,
+        // and the task whose turn it was returns to the queue with that one's pass.
         let mut postponed = None;
         if let Some(older) = self.older_of_key(&order, task.fairness.key) {
             sometimes!("fairness: turn given to an older task of its key");

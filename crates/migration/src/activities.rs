@@ -236,6 +236,7 @@ impl Migration {
             let Some(activity) = self.source.open_activity(&activity_id).await? else {
                 return Ok(());
             };
+            // An activity is late if it was scheduled after the source's clients should have stopped.
             let is_late =
                 time_ns(activity.info.schedule_time.as_ref()) > lock(&self.record).stopped_ns;
             let original = self.link_to(&activity.info);
@@ -249,7 +250,8 @@ impl Migration {
                 }
                 lock(&self.report).delivered_requests += 1;
             } else if !self.target.has_copy(&activity_id, &original).await? {
-                // By a source's clock that is behind, a late one looks like a copy that the target has deleted or followed by another run.
+                // The activity may be late all the same, if the source's clock is behind. Or the target has deleted its
+                // copy, or has a later run of it. These cases look alike, so the operator must decide.
                 let remedy = "start it there unless it has already run there; then terminate it at the source";
                 self.block(
                     KIND,

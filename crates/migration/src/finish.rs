@@ -42,6 +42,7 @@ impl Migration {
     /// Ends all work at the source, except that of skipped workflows, and passes on to the target what
     /// has reached only the source.
     pub(crate) async fn drain_source(&self) -> Result<()> {
+        // Skipped workflows stay at the source with their descendants.
         let leaves_work = !lock(&self.record).skipped_roots.is_empty();
         if !leaves_work {
             // Deprecate the namespace first, or a signal-with-start would replace each terminated run.
@@ -145,6 +146,7 @@ impl Migration {
             .info
             .history_size_bytes
             .clamp(0, HISTORY_BYTES_MAX as i64) as usize;
+        // The quota bounds the memory of all histories that are being read. It has one tenant, with an empty name.
         let _memory = self.histories.reserve("", history_bytes).await;
         let Some(events) = found(self.source.history(&run, HISTORY_BYTES_MAX).await)? else {
             return Ok(());
@@ -163,6 +165,7 @@ impl Migration {
             None => self.adopt(&run, &events).await?,
         };
 
+        // Only events that a client or a worker has caused have an author.
         for event in decoded(events.get(settled_events..).unwrap_or_default()) {
             let Some(author) = author(&event).map(str::to_owned) else {
                 continue;
@@ -190,7 +193,7 @@ impl Migration {
                 ),
             }
 
-            // What follows a reset has been applied again.
+            // The events that follow a reset were only reapplied by it, so they are not delivered.
             if author == mainstay_engine::RESETTER {
                 break;
             }

@@ -250,8 +250,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Copies the runs that have closed since the last pass. Returns whether a workflow was new to the
-    /// target.
+    /// Copies the runs that have closed since the last pass, unless the target has them as closed already. Returns
+    /// whether a workflow was new to the target.
     async fn copy_closed(&self, pass: Pass) -> Result<bool> {
         let has_new_workflow = &AtomicBool::new(false);
         let copy = |info: WorkflowExecutionInfo| async move {
@@ -291,8 +291,9 @@ impl Migration {
         Ok(has_new_workflow.load(Ordering::Relaxed))
     }
 
-    /// Copies the runs that are open on one side only. Digests find them without a set of all ids. Returns
-    /// whether a workflow was new to the target.
+    /// Copies the runs that are open on one side only. Each side's digest hashes its open runs into buckets, and only
+    /// the runs in buckets that differ are looked at, so no set of all ids is needed. Returns whether a workflow was
+    /// new to the target.
     async fn copy_differences(&self, pass: Pass) -> Result<bool> {
         let source = &self.source.digest().await?;
         let target = &self.target.digest().await?;

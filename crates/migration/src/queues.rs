@@ -33,7 +33,8 @@ struct UserLimit {
     is_paused: bool,
 }
 
-/// Recovers the user's limit from a queue's configuration, whether or not the migration has paused it.
+/// Recovers the user's limit from a queue's configuration, whether or not the migration has paused it. A pause is a
+/// rate limit of zero whose reason holds the earlier rate, or "none", and the earlier reason.
 fn user_limit(config: Option<RateLimitConfig>) -> UserLimit {
     let RateLimitConfig {
         rate_limit,
@@ -166,6 +167,8 @@ impl Migration {
             .await
     }
 
+    /// Pauses an activity queue at the source by a rate limit of zero. The earlier limit and its reason are kept in the
+    /// new limit's reason, from which they can be restored.
     async fn pause_queue(&self, name: String) -> Result<()> {
         // Pausing it twice would record the pause as the user's limit.
         let UserLimit {
@@ -229,6 +232,8 @@ impl Migration {
         Ok(())
     }
 
+    /// Makes a task queue's rate limits and fairness weights at the target equal to the user's at the source. The
+    /// migration's own pause is not copied. A refusal becomes a blocker.
     async fn copy_queue_config(&self, name: String, kind: TaskQueueType) -> Result<()> {
         let wanted = self.source.queue_config(&name, kind).await?;
         let stored = self.target.queue_config(&name, kind).await?;

@@ -35,7 +35,8 @@ pub(crate) enum Obstacle {
     Lasting(String),
 }
 
-/// Finds a lasting obstacle in a run's description. `namespace_id` is that of the source.
+/// Finds in a run's description a reason why it cannot be copied, and which the operator must resolve. `namespace_id`
+/// is that of the source.
 #[allow(deprecated)]
 pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> {
     let Run {

@@ -119,7 +119,8 @@ impl Server {
         }))
     }
 
-    /// The events that a description counts, or fewer if they exceed `bytes_max`. A history may go on with events that are not stored.
+    /// Reads as many events of a run as its description counts, or fewer if they exceed `bytes_max`. The server may
+    /// return further events that are not stored yet, and those are left out.
     pub(crate) async fn history(&self, run: &Run, bytes_max: usize) -> Result<Vec<Bytes>> {
         let request = request!(
             self,
@@ -201,6 +202,7 @@ impl Migration {
 
         while let Some((run, reads)) = stack.pop() {
             let mut relatives = Vec::new();
+            // A pass ahead runs while the source still works, and leaves busy runs for later. The final one waits.
             let may_wait = match pass {
                 Pass::Ahead => false,
                 Pass::Final(deadline) => self.host.uptime() < deadline || reads < READS_MIN,
@@ -208,6 +210,7 @@ impl Migration {
 
             match Box::pin(self.try_copy(&run, pass, &mut relatives)).await? {
                 Outcome::Done { is_new_workflow } => has_new_workflow |= is_new_workflow,
+                // The target still has the run `stale` of this workflow as open, so that one is copied first.
                 Outcome::Behind(stale) if reads < READS_MIN => {
                     sometimes!("migration: predecessor copied first");
                     stack.extend([(run.clone(), reads + 1), (stale, reads + 1)]);
@@ -351,7 +354,10 @@ impl Migration {
         })
     }
 
-    /// Reads, checks and imports a history. None if that has succeeded, or a closed run was left out.
+    /// Reads a run's history from the source, checks it, and imports it at the target. Returns `None` if that has
+    /// succeeded or a closed run was left out, and otherwise what has kept the run from being copied.
+    ///
+    /// `copy` is the target's present copy, and `is_current` says that the run is its workflow's current one.
     async fn transfer(
         &self,
         run: &Run,
@@ -363,6 +369,7 @@ impl Migration {
         let copy = copy.filter(|copy| copy.id == run.id);
 
         let history_bytes = run.info.history_size_bytes.clamp(0, IMPORT_SIZE_MAX as i64) as usize;
+        // The quota bounds the memory of all histories that are being read. It has one tenant, with an empty name.
         let _memory = self.histories.reserve("", history_bytes).await;
         let Some(mut events) = found(self.source.history(run, IMPORT_SIZE_MAX).await)? else {
             return Ok(Some(Outcome::Stopped(Obstacle::Busy(
@@ -388,7 +395,8 @@ impl Migration {
             is_current,
         };
 
-        // A copy that is not sent gets the target's check here, for the same message.
+        // A copy that is not sent, in a dry run or for its size, gets the target's check here, which gives the same
+        // text.
         let is_only_checked = self.options.is_dry_run || exact.encoded_len() > IMPORT_SIZE_MAX;
         let problem = if is_only_checked {
             mainstay_engine::check_copy(id, &exact)
@@ -451,7 +459,8 @@ impl Migration {
         let id = &run.id.workflow_id;
         let parent = run.info.parent_execution.as_ref();
 
-        // A child's result reaches the present run of its parent through all that were reset.
+        // If this run was reset, the run that replaced it is needed: a child's result reaches the present run of its
+        // parent by following the chain of resets.
         let mut needed = Vec::new();
         if !run.extended.reset_run_id.is_empty() {
             needed.push(execution(id, &run.extended.reset_run_id));
@@ -468,7 +477,7 @@ impl Migration {
         }
 
         for relative in needed {
-            // Also a closed copy may be stale: no list shows that a run was reset.
+            // Even a closed copy may be stale, since no list shows that a run was reset.
             if self
                 .target
                 .describe(&relative)

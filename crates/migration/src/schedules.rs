@@ -142,6 +142,8 @@ impl Migration {
             .await
     }
 
+    /// Pauses a schedule at the source, unless it is paused already. The note of the pause records the time of the next
+    /// action and the earlier note, so that either cluster can resume the schedule from there.
     async fn pause_schedule(&self, id: String) -> Result<()> {
         let Some(mut description) = self.source.describe_schedule(&id).await? else {
             return Ok(());
@@ -251,7 +253,8 @@ impl Migration {
             .await
     }
 
-    /// Resumes a schedule, and backfills the actions that it has missed in the same patch.
+    /// Resumes a schedule at the source if the migration has paused it, and backfills the actions that it has missed in
+    /// the same patch.
     async fn resume_schedule(&self, id: String) -> Result<()> {
         let Some(mut description) = self.source.describe_schedule(&id).await? else {
             return Ok(());
@@ -260,6 +263,7 @@ impl Migration {
             return Ok(());
         };
 
+        // Actions are due at whole seconds, and none must fall between the end of the backfill and the patch.
         self.wait_for_early_in_second().await;
         let now_ns = self.now_ns();
 
@@ -364,6 +368,8 @@ impl Migration {
         }
     }
 
+    /// Imports one schedule at the target, without the migration's pause and with the time of its next action. In the
+    /// final pass all schedules of the source must be paused, so one that is not is a blocker.
     async fn copy_schedule(&self, id: String, is_final: bool) -> Result<()> {
         let Some(mut description) = self.source.describe_schedule(&id).await? else {
             return Ok(());

@@ -110,6 +110,7 @@ impl Migration {
             return Ok(());
         }
 
+        // The state 0 is unspecified, which leaves the target's as it is.
         let update_info = Some(UpdateNamespaceInfo {
             description: info.description,
             owner_email: info.owner_email,

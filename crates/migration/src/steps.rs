@@ -15,7 +15,8 @@ use crate::server::{call, unless};
 use crate::{Error, Migration, Phase, Result};
 
 impl Migration {
-    /// Creates the held namespace at the target, and stores the options. Namespaces that move together all begin before one is prepared.
+    /// Creates the namespace at the target, and stores the options. It is held: its timers and tasks wait, and commands
+    /// of clients are refused. Of namespaces that move together, all must begin before one is prepared.
     ///
     /// # Errors
     /// If a call fails, or the phase is past copying.
@@ -42,6 +43,7 @@ impl Migration {
             if record.phase() == Phase::Unspecified && !self.options.is_dry_run {
                 record.set_phase(Phase::Copying);
             }
+            // The target refuses imports of earlier passes.
             record.pass += 1;
 
             record.skipped_roots.extend_from_slice(&self.newly_skipped);
@@ -104,6 +106,7 @@ impl Migration {
 
         self.copy_settings().await?;
         self.copy_runs_finally().await?;
+        // Schedules, standalone activities and the configuration of task queues, as the final pass.
         self.copy_others(true).await?;
 
         // The pass may have found further task queues.
@@ -163,8 +166,10 @@ impl Migration {
         Ok(())
     }
 
-    /// Resumes the source's task queues and schedules. The target's namespace is deleted if it was never
-    /// open, and held otherwise.
+    /// Resumes the source's task queues and schedules. The target's namespace is deleted if it was never open.
+    /// Otherwise it is held for good: its timers and tasks wait, and commands of clients are refused.
+    ///
+    /// `accepts_repeats` allows the abort after the target was opened, though the source repeats what was done there.
     ///
     /// # Errors
     /// If a call fails, or as [`Self::check_abort`].

@@ -120,7 +120,9 @@ pub struct EndpointsAtOrigin {
     pub excludes: bool,
 }
 
-/// Checks where a callback of a namespace goes. `endpoints_at` looks up an origin for that namespace.
+/// Checks whether a namespace may have a callback sent to `url`. It may if a rule of `allowed` matches, or a Nexus
+/// endpoint at the URL's origin opens that origin to it. `endpoints_at` says whether one does, and whether an endpoint
+/// there excludes the namespace from its callers.
 ///
 /// # Errors
 /// The message for the caller, in Temporal's words where it has the same check.

@@ -203,7 +203,7 @@ fn unsuccessful(response: &Response<Bytes>) -> Outcome {
     })
 }
 
-/// Reads the handler error of a response. Fails with a message if the specification has no error for
+/// Reads the handler error of a response. Fails with a message if the Nexus specification has no error for
 /// its status.
 pub(crate) fn handler_error_of(response: &Response<Bytes>) -> Result<Failure, String> {
     let body = failure_in(response);

@@ -77,6 +77,8 @@ impl JsonFailure {
         Self::of_json(&lenient_json::parse(body)?)
     }
 
+    /// Reads a Nexus failure with its causes from JSON. Null counts as an empty failure. `None` if the value or one of
+    /// its fields has the wrong type.
     fn of_json(json: &Value) -> Option<Self> {
         if !json.is_object() && !json.is_null() {
             return None;
@@ -177,6 +179,7 @@ impl JsonFailure {
                 error
             }
             _ => {
+                // Temporal repeats the causes in the details at every level. A large failure would grow quadratically.
                 let repeated_cause = if failure.encoded_len() <= REPEATED_SIZE_MAX {
                     failure.cause.clone()
                 } else {
@@ -285,12 +288,14 @@ impl JsonFailure {
             OPERATION_ERROR if self.operation_state() == Some("canceled") => with(
                 FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default()),
             ),
+            // The application failure is not retryable.
             OPERATION_ERROR => application("", "OperationError", true),
             _ if self.metadata.as_ref().is_none_or(BTreeMap::is_empty)
                 && self.details.is_null() =>
             {
                 Failure::default()
             }
+            // A failure of an unknown type becomes an application failure that keeps its metadata and details.
             _ => with(self.foreign()),
         }
     }

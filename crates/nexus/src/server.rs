@@ -96,7 +96,8 @@ impl Route {
         let decoded = |part: &str| percent_decode_str(part).decode_utf8_lossy().into_owned();
         let all_decoded = |parts: &[&str]| parts.iter().copied().map(decoded).collect();
 
-        // The longest route has nine segments. A tenth takes all the rest, which bounds the memory.
+        // The longest route has nine segments: a task queue's five, and `service/operation/token/cancel`. A tenth takes
+        // all the rest, which bounds the memory. `read_request` refuses a rest of another form.
         let segments: Vec<_> = path.strip_prefix('/')?.splitn(10, '/').collect();
         let route = match segments.as_slice() {
             ["nexus", "callback"] => Self::Callback(None),
@@ -338,7 +339,8 @@ pub fn write_reply(head: &Parts, is_start: bool, reply: Option<Reply>) -> Respon
     response
 }
 
-/// The response for a worker's reply to a start request.
+/// The response for a worker's reply to a start request. `has_newer_failures` says that the caller has announced
+/// support for Temporal's failures, so that a failure is sent wrapped in an operation error.
 #[allow(deprecated)]
 fn write_start(started: Option<Started>, has_newer_failures: bool) -> Response<Bytes> {
     let (is_canceled, failure) = match started {

@@ -47,8 +47,9 @@ pub(crate) fn check(update: &UpdateOptions) -> CallResult<()> {
     Ok(())
 }
 
-/// Checks the update of a newer call, which names one activity. The priority is always checked, the
-/// whole retry policy if the mask names any part of it, and other options if the mask names them.
+/// Checks the update of a newer call, such as `UpdateActivityExecutionOptions`, which names one activity. The priority
+/// is always checked, the whole retry policy if the mask names any part of it, and other options if the mask names
+/// them.
 pub(crate) fn check_one(update: &UpdateOptions, is_standalone: bool) -> CallResult<()> {
     let Some(Change { options, paths }) = change(update)? else {
         return Ok(());

@@ -70,6 +70,7 @@ fn check_targets(targets: &[Execution], operation: &Operation) -> CallResult<()>
         return Ok(());
     };
 
+    // The message has Temporal's form, which names the operation by its Go type.
     let [kind, wanted] = [target.r#type(), wanted]
         .map(|kind| camel(kind.as_str_name().trim_start_matches("EXECUTION_TYPE_")));
     let operation = format!(
@@ -142,6 +143,7 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
             }
         }
         Operation::UpdateActivityOptionsOperation(o) => check_activity_options_update(o),
+        // These two have no request id, so only the length of the identity is checked.
         Operation::CancelActivitiesOperation(o) => standalone_activity::change("", &o.identity),
         Operation::TerminateActivitiesOperation(o) => standalone_activity::change("", &o.identity),
         Operation::DeleteActivitiesOperation(_) => Ok(()),

@@ -62,6 +62,7 @@ pub(crate) fn normalise_start(
         times::normalise(timeout).map_err(|why| invalid(format!("invalid {field}: {why}")))?;
     }
 
+    // This checks the lengths of the two fields, as for a request that changes an activity.
     change(&r.request_id, &r.identity)?;
     if blobs.is_too_large(r.input.as_ref()) {
         return Err(invalid("input exceeds length limit"));

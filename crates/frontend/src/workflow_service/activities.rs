@@ -38,6 +38,7 @@ struct Closer {
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Long-polls for an activity task, and returns it with its task token. The response is empty if none came in time.
     #[allow(deprecated)]
     pub(super) async fn poll_activity_task_queue(
         &self,
@@ -72,6 +73,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                     .poll_activity_task(namespace, request, call.sdk, timeout),
             )
             .await?;
+        // The time at which a restored cluster resumed work, or else 0, becomes a part of the activity's fencing token.
         Ok(task
             .map(|task| activity_with_token(self.seal(), self.service.released_ns(), task))
             .unwrap_or_default())
@@ -131,6 +133,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let target = Some(ActivityTarget {
             target: Some(Target::ById(by_id)),
         });
+        // Commands are addressed by workflow id. A standalone activity has an id derived from its own in that place.
         let workflow_id = if is_standalone {
             EntityKind::Activity.entity_id(activity_id)
         } else {
@@ -371,6 +374,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(RespondActivityTaskCompletedByIdResponse::default())
     }
 
+    /// Fails the activity that a task token names. The response lists what was dropped or cut for being too large.
     pub(super) async fn respond_activity_task_failed(
         &self,
         call: Call<RespondActivityTaskFailedRequest>,
@@ -408,6 +412,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(RespondActivityTaskFailedResponse { failures })
     }
 
+    /// Fails an activity that is named by its ids. The response lists what was dropped or cut for being too large.
     pub(super) async fn respond_activity_task_failed_by_id(
         &self,
         call: Call<RespondActivityTaskFailedByIdRequest>,

@@ -57,7 +57,8 @@ impl ActivitySelection {
         })
     }
 
-    /// The selection of a newer method: one activity, by its ids. Without a workflow id it is a standalone one.
+    /// The selection of a newer method, such as `PauseActivityExecution`: one activity, by its ids. Without a workflow
+    /// id it is a standalone one. Only then is the request id kept, which marks the selection as standalone.
     fn one(
         workflow_id: String,
         run_id: String,
@@ -121,6 +122,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             identity,
             request_id,
         } = selection?;
+        // A selection has a request id if and only if its activity is a standalone one.
         if request_id.is_some() {
             self.require_standalone_activities(&namespace)?;
         }
@@ -175,6 +177,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(PauseActivityResponse::default())
     }
 
+    /// Pauses one activity, which belongs to a workflow or is standalone.
     pub(super) async fn pause_activity_execution(
         &self,
         call: Call<PauseActivityExecutionRequest>,
@@ -197,6 +200,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(PauseActivityExecutionResponse::default())
     }
 
+    /// Unpauses the activities of a workflow that the request selects: by id, by type, or all.
     pub(super) async fn unpause_activity(
         &self,
         call: Call<UnpauseActivityRequest>,
@@ -219,6 +223,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(UnpauseActivityResponse::default())
     }
 
+    /// Unpauses one activity, which belongs to a workflow or is standalone.
     pub(super) async fn unpause_activity_execution(
         &self,
         call: Call<UnpauseActivityExecutionRequest>,
@@ -241,6 +246,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(UnpauseActivityExecutionResponse::default())
     }
 
+    /// Resets the activities of a workflow that the request selects: by id, by type, or all.
     pub(super) async fn reset_activity(
         &self,
         call: Call<ResetActivityRequest>,
@@ -264,6 +270,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(ResetActivityResponse::default())
     }
 
+    /// Resets one activity, which belongs to a workflow or is standalone.
     pub(super) async fn reset_activity_execution(
         &self,
         call: Call<ResetActivityExecutionRequest>,
@@ -288,6 +295,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(ResetActivityExecutionResponse::default())
     }
 
+    /// Changes the options of the activities of a workflow that the request selects: by id, by type, or all.
     pub(super) async fn update_activity_options(
         &self,
         call: Call<UpdateActivityOptionsRequest>,
@@ -305,6 +313,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             mask: request.update_mask,
             restore_original: request.restore_original,
         };
+        // The error stays in the selection, so that an error of the namespace is reported before it.
         let selection =
             selection.and_then(|selection| activity_options::check(&update).map(|()| selection));
 
@@ -314,6 +323,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Changes the options of one activity, which belongs to a workflow or is standalone, and returns the new options.
     pub(super) async fn update_activity_execution_options(
         &self,
         call: Call<UpdateActivityExecutionOptionsRequest>,
@@ -332,6 +342,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             mask: request.update_mask,
             restore_original: request.restore_original,
         };
+        // The error stays in the selection, so that an error of the namespace is reported before it. Only the selection
+        // of a standalone activity has a request id.
         let selection = selection.and_then(|selection| {
             let is_standalone = selection.request_id.is_some();
             activity_options::check_one(&update, is_standalone).map(|()| selection)

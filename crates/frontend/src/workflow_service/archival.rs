@@ -55,6 +55,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
+    /// Lists a page of the runs in a namespace's archival. Fails if the cluster or the namespace has no archival.
     pub(super) async fn list_archived_workflow_executions(
         &self,
         call: Call<ListArchivedWorkflowExecutionsRequest>,

@@ -16,6 +16,7 @@ use crate::status::CallResult;
 use crate::validate::{self, batch};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Validates and starts a batch job.
     pub(super) async fn start_batch_operation(
         &self,
         call: Call<StartBatchOperationRequest>,
@@ -23,7 +24,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&call.request.namespace)?;
         batch::start(&call.request, self.blobs(&namespace))?;
 
-        // The operation may need a feature that is switched off.
+        // The operation may need a feature that is switched off: time skipping, or standalone activities.
         match &call.request.operation {
             Some(Operation::UpdateWorkflowOptionsOperation(update)) => {
                 self.check_skipping_in(&namespace, update.workflow_execution_options.as_ref())?
@@ -69,6 +70,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .await?)
     }
 
+    /// Lists a page of a namespace's batch jobs. The request has no query, so the filter `EVERY_JOB` selects all.
     pub(super) async fn list_batch_operations(
         &self,
         call: Call<ListBatchOperationsRequest>,

@@ -54,6 +54,10 @@ impl Call<()> {
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default();
 
+        // `skip_unwritten` leaves events that are not written yet out of histories. `follows_next_run` says that the
+        // client finds a successor in any close event, and not only in a continue-as-new. `may_leave_polls` says that
+        // it may be told that the server ends the polls of a worker that shuts down. `valid_for` is the time until its
+        // credentials expire.
         Self {
             request: (),
             budget: Budget::of(metadata.as_ref()),

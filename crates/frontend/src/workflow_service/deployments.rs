@@ -122,6 +122,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Describes one version of a deployment with its task queues and, if requested, their statistics for that version.
     #[allow(deprecated)]
     pub(super) async fn describe_worker_deployment_version(
         &self,
@@ -179,6 +180,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Lists a page of deployments, newest first. A page token holds the sort key of the previous page's last one.
     pub(super) async fn list_worker_deployments(
         &self,
         call: Call<ListWorkerDeploymentsRequest>,
@@ -216,6 +218,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Makes a version, or unversioned workers, the current one of a deployment, and returns the previous version.
     #[allow(deprecated)]
     pub(super) async fn set_worker_deployment_current_version(
         &self,
@@ -232,6 +235,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &request.version,
         )?;
 
+        // `may_be_new` creates the version if it is unknown. The node fills in `busy_queues`, the task queues in use
+        // that the new version must have too, unless the request asks to ignore missing ones.
         let set = SetCurrentBuild {
             may_be_new: request.allow_no_pollers,
             busy_queues: Vec::new(),
@@ -258,6 +263,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Sets the version that gets a percentage of a deployment's workflows, and returns the previous ramp. No version
+    /// and a percentage of 0 end the ramp.
     #[allow(deprecated)]
     pub(super) async fn set_worker_deployment_ramping_version(
         &self,
@@ -275,6 +282,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(invalid("Percentage must be between 0 and 100 (inclusive)"));
         }
 
+        // `may_be_new` creates the version if it is unknown. The node fills in `busy_queues`, the task queues in use
+        // that the new version must have too, unless the request asks to ignore missing ones.
         let set = SetRampingBuild {
             ends: build_id.is_empty() && percentage == 0.0,
             percentage,
@@ -309,6 +318,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Sets or removes the manager of a deployment, which is the only identity that may then change it.
     #[allow(deprecated)]
     pub(super) async fn set_worker_deployment_manager(
         &self,
@@ -335,6 +345,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ..ChangeDeployment::default()
         };
 
+        // The change routes no workflows, so there is no check for missing task queues.
         let changed = self.change_deployment(namespace, change, false).await?;
         Ok(SetWorkerDeploymentManagerResponse {
             conflict_token: changed.conflict_token,
@@ -342,6 +353,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Creates a deployment that has no versions yet.
     pub(super) async fn create_worker_deployment(
         &self,
         call: Call<CreateWorkerDeploymentRequest>,
@@ -349,6 +361,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         deployment::required_name(&request.deployment_name)?;
+        // This only checks that versions of workers are enabled.
         self.namespace_with_versions(&request.namespace)?;
         validate::request_id::<R>(&mut request.request_id)?;
         let change = ChangeDeployment {
@@ -359,12 +372,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ..ChangeDeployment::default()
         };
 
+        // The change routes no workflows, so there is no check for missing task queues.
         let changed = self.change_deployment(namespace, change, false).await?;
         Ok(CreateWorkerDeploymentResponse {
             conflict_token: changed.conflict_token,
         })
     }
 
+    /// Creates a version of a deployment without waiting for one of its workers to poll.
     pub(super) async fn create_worker_deployment_version(
         &self,
         call: Call<CreateWorkerDeploymentVersionRequest>,
@@ -372,6 +387,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         let version = deployment::new_version(request.deployment_version.as_ref())?;
+        // This only checks that versions of workers are enabled.
         self.namespace_with_versions(&request.namespace)?;
         validate::request_id::<R>(&mut request.request_id)?;
 
@@ -388,10 +404,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ..ChangeDeployment::default()
         };
 
+        // The change routes no workflows, so there is no check for missing task queues.
         self.change_deployment(namespace, change, false).await?;
         Ok(CreateWorkerDeploymentVersionResponse::default())
     }
 
+    /// Sets and removes entries in the metadata of a version, and returns the resulting metadata.
     #[allow(deprecated)]
     pub(super) async fn update_worker_deployment_version_metadata(
         &self,
@@ -418,6 +436,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ..ChangeDeployment::default()
         };
 
+        // The change routes no workflows, so there is no check for missing task queues.
         let changed = self.change_deployment(namespace, change, false).await?;
         let metadata = Some(VersionMetadata {
             entries: changed.metadata,

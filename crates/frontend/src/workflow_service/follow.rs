@@ -47,6 +47,8 @@ pub(super) fn as_continued(history: &mut RawHistory) {
     deprecated,
     reason = "the field of the failure is for clients that are older than its successor"
 )]
+/// Rewrites the close event of a retried or cron run as a continue-as-new, since most clients look for the next run
+/// only there. `None` unless the event is a completion, failure or timeout that names a next run.
 fn continued(event: &HistoryEvent) -> Option<HistoryEvent> {
     let attributes = match event.attributes.clone()? {
         Attributes::WorkflowExecutionCompletedEventAttributes(completed) => ContinuedAsNew {

@@ -18,6 +18,8 @@ use crate::token::Seal;
 use crate::validate;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Returns a page of a run's history, or only its close event, and long-polls for new events if requested. A run
+    /// that is not found is looked for in archival. A caller that may only read gets no credentials of callbacks.
     pub(super) async fn get_workflow_execution_history(
         &self,
         call: Call<GetWorkflowExecutionHistoryRequest>,
@@ -31,12 +33,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
         let seal = self.seal();
         let token = &request.next_page_token;
+        // The `false` here and where the next token is written says that the history is not read in reverse.
         let position = match page_token::read(
             |sealed| self.open_token(sealed),
             token,
             &execution.run_id,
             false,
         ) {
+            // The token may be from a cluster that this one was restored from. A wait for the result then begins again.
             Err(refusal) if close_event_only => {
                 Some(self.wait_again(token, &execution.run_id).ok_or(refusal)?)
             }
@@ -90,6 +94,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             (read, _) => (read?, false),
         };
 
+        // Such a client finds the next run of a retry or a cron schedule only in a continue-as-new.
         if close_event_only && !call.follows_next_run {
             follow::as_continued(&mut page.history);
         }
@@ -126,6 +131,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Some(wait_from_beginning(run_id))
     }
 
+    /// Returns a page of a run's written events, newest first. A caller that may only read gets no credentials of
+    /// callbacks.
     pub(super) async fn get_workflow_execution_history_reverse(
         &self,
         call: Call<GetWorkflowExecutionHistoryReverseRequest>,
@@ -137,6 +144,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         let seal = self.seal();
         let token = &request.next_page_token;
+        // The `true` here and where the next token is written binds the token to the reverse direction.
         let position = page_token::read(
             |sealed| self.open_token(sealed),
             token,

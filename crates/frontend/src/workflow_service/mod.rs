@@ -241,6 +241,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// Opens the task token of a request, and returns it with its namespace. `name` is the namespace that the request
     /// names. If it is empty, the token's counts; otherwise the two must agree.
+    ///
+    /// A token's seal is a checksum keyed by the cluster's id. It is no secret, and only tells a damaged token or one
+    /// of another cluster.
     pub(crate) fn namespace_of_token(
         &self,
         name: &str,
@@ -253,7 +256,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             Some(self.namespace(name)?)
         };
 
-        // The token may be from the cluster that the namespace was migrated from.
+        // An activity's token may be from the namespace that this one was migrated from. `of_source` checks that it is.
         if let Some(namespace) = &named
             && let Some(token) = crate::token::of_source(sealed, kind, namespace)
         {
@@ -274,6 +277,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
 
         let namespace = match named {
+            // The client sees an invalid argument, and the audit log records a denial.
             Some(namespace) if namespace.id != token.namespace_id => {
                 return Err(Refusal::Concealed(Box::new(Error::invalid(
                     "Operation requested with a token from a different namespace.",

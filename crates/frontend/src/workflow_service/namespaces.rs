@@ -57,6 +57,7 @@ const CHANGE_PAUSE: Knob<std::time::Duration> = Knob::near(
 const COMPLETION_SIZE_MAX: i64 = 40 << 20;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Validates and creates a namespace. Global namespaces are refused.
     pub(super) async fn register_namespace(
         &self,
         call: Call<RegisterNamespaceRequest>,
@@ -115,6 +116,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(RegisterNamespaceResponse::default())
     }
 
+    /// Describes the namespace that the request names, either by name or by id.
     pub(super) async fn describe_namespace(
         &self,
         call: Call<DescribeNamespaceRequest>,
@@ -133,7 +135,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = namespace.ok_or_else(|| self.service.no_namespace(name_or_id))?;
 
         let mut described = self.describe(&namespace);
-        // This capability depends on the caller's release.
+        // Some releases of SDKs must not be told that the server ends the polls of a worker that shuts down.
         if let Some(capabilities) = described
             .namespace_info
             .as_mut()
@@ -190,12 +192,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Applies an update to a namespace's record, and returns the new description.
     pub(super) async fn update_namespace(
         &self,
         call: Call<UpdateNamespaceRequest>,
     ) -> CallResult<UpdateNamespaceResponse> {
         let request = call.request;
         name_is_set(&request.namespace)?;
+        // This setting of Mainstay's is given as a key in the namespace's data. `None` leaves it as it is.
         let lost_worker_timeout_ns = match &request.update_info {
             Some(info) => self.lost_worker_timeout(&info.data)?,
             None => None,
@@ -343,7 +347,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             if record.state() == NamespaceState::Deleted {
                 self.check_deletion(&current)?;
             } else if user_data_size(&record) > user_data_size(&current) {
-                // Only growth is checked, so one that an earlier release let grow too large can still be changed.
+                // Only growth is checked, so a record that an earlier release let grow too large can still be changed.
                 check_size(&record)?;
             }
 

@@ -38,6 +38,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(namespace)
     }
 
+    /// Starts a standalone Nexus operation, if its endpoint allows calls from the namespace.
     pub(super) async fn start_nexus_operation_execution(
         &self,
         call: Call<StartNexusOperationExecutionRequest>,
@@ -100,7 +101,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         .await
     }
 
-    /// Describes an operation. The long poll token of the response is a sealed read that waits for the next change.
+    /// Describes an operation. With a long poll token it waits for the operation's next change, and the response is
+    /// empty if none comes in time. The token holds the run id and the number of state transitions so far.
     pub(super) async fn describe_nexus_operation_execution(
         &self,
         call: Call<DescribeNexusOperationExecutionRequest>,
@@ -179,6 +181,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Long-polls until an operation has started or closed, as requested. The response is empty if that does not happen
+    /// in time.
     pub(super) async fn poll_nexus_operation_execution(
         &self,
         call: Call<PollNexusOperationExecutionRequest>,

@@ -21,6 +21,8 @@ use crate::status::{CallResult, invalid};
 use crate::validate::{self, task_queue};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Records the worker heartbeats that come with the request, and long-polls for a Nexus task. The response is empty
+    /// if none came in time.
     #[allow(deprecated)]
     pub(super) async fn poll_nexus_task_queue(
         &self,
@@ -93,6 +95,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(RespondNexusTaskCompletedResponse::default())
     }
 
+    /// Passes a worker's handler error on to the caller that waits for the Nexus task.
     #[allow(deprecated)]
     pub(super) async fn respond_nexus_task_failed(
         &self,

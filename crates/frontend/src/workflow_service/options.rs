@@ -12,6 +12,7 @@ use crate::status::CallResult;
 use crate::validate::{self, workflow_options};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Changes the options of a workflow that the update mask names.
     pub(super) async fn update_workflow_execution_options(
         &self,
         call: Call<UpdateWorkflowExecutionOptionsRequest>,
@@ -26,6 +27,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             request.workflow_execution_options.as_ref(),
             request.update_mask.as_ref(),
         )?;
+        // Time skipping may be switched off in the namespace.
         self.check_skipping_in(&namespace, request.workflow_execution_options.as_ref())?;
         let execution = validate::loaded_execution(request.workflow_execution.as_ref())?;
         validate::length("Identity", &request.identity)?;

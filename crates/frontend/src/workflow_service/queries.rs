@@ -15,6 +15,7 @@ use crate::status::{CallResult, invalid};
 use crate::validate::{self, sizes};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Validates a query, and waits for a worker's answer: within the caller's timeout, or else the configured one.
     pub(super) async fn query_workflow(
         &self,
         call: Call<QueryWorkflowRequest>,
@@ -31,12 +32,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         let timeout = call.budget.or(self.config.query_timeout);
         let answer = self.service.query(namespace, request, timeout);
+        // The result is `None` if the server begins to shut down before the answer comes.
         match self.closing.unless(answer).await {
             Some(answer) => Ok(answer?),
             None => Err(stopping().into()),
         }
     }
 
+    /// Passes a worker's answer to a query on to the caller that waits for it.
     pub(super) async fn respond_query_task_completed(
         &self,
         call: Call<RespondQueryTaskCompletedRequest>,

@@ -82,6 +82,7 @@ fn encoded_event(encoded: &mut Bytes) -> Result<(), prost::DecodeError> {
     Ok(())
 }
 
+/// Redacts the credentials in one event's callbacks and Nexus headers, for a caller that may only read.
 fn event_attributes(attributes: &mut Attributes) {
     match attributes {
         Attributes::WorkflowExecutionStartedEventAttributes(started) => {

@@ -97,6 +97,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(invalid("RequestId is not set on request."));
         }
         workflow_options::after_reset(&request.post_reset_operations)?;
+        // The operations may configure time skipping, which may be switched off in the namespace.
         self.check_skipping_after_reset(&namespace, &request.post_reset_operations)?;
         validate::length("RequestId", &request.request_id)?;
 

@@ -43,6 +43,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(namespace)
     }
 
+    /// Validates and starts an activity that belongs to no workflow.
     pub(super) async fn start_activity_execution(
         &self,
         call: Call<StartActivityExecutionRequest>,
@@ -51,6 +52,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace_for_start(&request.namespace)?;
         self.require_standalone_activities(&namespace)?;
 
+        // These are the search attributes with their types added. Those in the request stay as the client sent them.
         let listed_attributes =
             standalone_activity::normalise_start(&mut request, &namespace, self.blobs(&namespace))?;
         standalone_activity::normalise_attachments(
@@ -103,7 +105,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .await
     }
 
-    /// Describes an activity. The long poll token of the response is a sealed read that waits for the next change.
+    /// Describes an activity. With a long poll token it waits for the activity's next change, and the response is
+    /// empty if none comes in time. The token holds the run id and the number of state transitions so far.
     pub(super) async fn describe_activity_execution(
         &self,
         call: Call<DescribeActivityExecutionRequest>,
@@ -166,6 +169,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Long-polls for the outcome of a standalone activity. The response is empty if it does not close in time.
     pub(super) async fn poll_activity_execution(
         &self,
         call: Call<PollActivityExecutionRequest>,

@@ -19,6 +19,7 @@ use crate::validate::{
 };
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Validates and starts a workflow. For an eager start, the response includes the first workflow task.
     pub(super) async fn start_workflow_execution(
         &self,
         call: Call<StartWorkflowExecutionRequest>,
@@ -52,6 +53,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
 
         if let Some(started) = reply.eager_workflow_task {
+            // This adds the first page of the history to the task. It does not respond to the task.
             let task = self.service.complete_task(namespace, *started).await?;
             response.eager_workflow_task = Some(Box::new(with_token(self.seal(), task)));
         }

@@ -31,6 +31,7 @@ const CLIENTS: [(&str, &str); 10] = [
 ];
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Tells SDKs the server's capabilities, and the version of Temporal that it presents itself as. Both are fixed.
     pub(super) async fn get_system_info(
         &self,
         _: Call<GetSystemInfoRequest>,
@@ -56,6 +57,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Describes the cluster. The version is that of Temporal which it presents itself as, and the failover versions
+    /// are constants.
     pub(super) async fn get_cluster_info(
         &self,
         _: Call<GetClusterInfoRequest>,

@@ -15,8 +15,9 @@ use super::start::normalise_signal_with_start;
 use crate::status::{CallResult, status_of};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    /// Validates the inputs of all commands to the system endpoint, and replaces them by their normal form. It stops at
-    /// the first invalid one and returns that, for which the workflow task fails.
+    /// Validates the inputs of all commands to the system endpoint of Nexus, whose operation the server carries out
+    /// itself, and replaces them by their normal form. The result is empty if all are valid. Otherwise it has the first
+    /// invalid one, for which the workflow task fails.
     pub(super) fn normalise_system_commands(
         &self,
         namespace: &Namespace,

@@ -22,6 +22,7 @@ const PARTITIONS: u32 = 4;
 const REASON_MAX: usize = 1_000;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Validates the request for its mode, plain or enhanced, and has the node describe the task queue.
     #[allow(deprecated)]
     pub(super) async fn describe_task_queue(
         &self,

@@ -89,6 +89,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(())
     }
 
+    /// Long-polls for the end of one fast-forward of a workflow's time. If the server shuts down meanwhile, the
+    /// response says that the poll timed out.
     pub(super) async fn poll_workflow_execution_time_skipping(
         &self,
         call: Call<PollWorkflowExecutionTimeSkippingRequest>,

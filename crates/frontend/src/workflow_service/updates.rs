@@ -41,6 +41,8 @@ struct Attachment {
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Sends an update to a workflow, and waits for the requested stage. Its completion callbacks, the "attachment",
+    /// are attached by a command of their own once the update is accepted.
     pub(super) async fn update_workflow_execution(
         &self,
         call: Call<UpdateWorkflowExecutionRequest>,
@@ -107,6 +109,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(outcome)
     }
 
+    /// Long-polls for the stage or the outcome of an update that was sent earlier. If the server shuts down meanwhile,
+    /// the response has only the update's reference.
     pub(super) async fn poll_workflow_execution_update(
         &self,
         call: Call<PollWorkflowExecutionUpdateRequest>,
@@ -175,7 +179,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let result = match self.closing.unless(send(wait_limit)).await {
             Some(result) => result,
             None if is_late => Err(MultiError::Whole(stopping())),
-            // The response must name the run, so it cannot be empty like that of other long polls. The ids make this a retry.
+            // A shutdown began during the wait. The response must name the run, so it cannot be empty like that of
+            // other long polls. The request is sent again without waiting, and its ids make that a retry.
             None => Box::pin(send(WaitLimit::of_server(Duration::ZERO))).await,
         };
 
@@ -207,9 +212,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(ExecuteMultiOperationResponse { responses })
     }
 
-    /// Validates the completion callbacks of an update, and returns them to be attached, if it has any. That takes an entry
-    /// of its own, which a request needs that joins an earlier one. From a certain feature level on, they also stay in
-    /// the request.
+    /// Validates the completion callbacks of an update, and returns them for [`Self::attach`], if it has any.
+    /// Attaching is a log entry of its own, since a request that joins an earlier one for the same update needs that.
+    /// From a certain feature level on, the callbacks also stay in the request.
     fn callbacks_of(
         &self,
         namespace: &NamespaceRecord,
@@ -252,8 +257,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }))
     }
 
-    /// Drops the attachment if the update is complete already, and the caller waits only for its acceptance. That caller
-    /// gets the outcome with the response, and no callback.
+    /// Drops the attachment, an update's completion callbacks, if the update is complete already and the caller waits
+    /// only for its acceptance. That caller gets the outcome with the response, and no callback.
     async fn unless_complete(
         &self,
         namespace: &Namespace,
@@ -322,7 +327,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             // The update was rejected, so there is nothing to attach to.
             Err(Refusal::Error(Error::NotFound(_))) if response.stage() == Stage::Completed => {}
             Err(refusal) => return Err(refusal),
-            // The callback brings the outcome, also that of an update which one task has accepted and completed.
+            // The caller waits only for the acceptance, and gets the outcome by its callback. So the outcome is
+            // removed, even if one workflow task has both accepted and completed the update.
             Ok(_) if !awaits_outcome => {
                 response.stage = Stage::Accepted as i32;
                 response.outcome = None;

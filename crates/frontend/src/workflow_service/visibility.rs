@@ -54,6 +54,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         .await
     }
 
+    /// Answers the older scan call as an ordinary list.
     pub(super) async fn scan_workflow_executions(
         &self,
         call: Call<ScanWorkflowExecutionsRequest>,
@@ -76,6 +77,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Lists running workflows by translating the filters of this older call into a query.
     pub(super) async fn list_open_workflow_executions(
         &self,
         call: Call<ListOpenWorkflowExecutionsRequest>,
@@ -113,6 +115,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Lists closed workflows by translating the filters of this older call into a query.
     pub(super) async fn list_closed_workflow_executions(
         &self,
         call: Call<ListClosedWorkflowExecutionsRequest>,

@@ -41,6 +41,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(())
     }
 
+    /// Adds a workflow rule to its namespace's record. A rule from which no condition can be made is stored too, with a
+    /// warning, and never pauses an activity.
     pub(super) async fn create_workflow_rule(
         &self,
         call: Call<CreateWorkflowRuleRequest>,

@@ -21,6 +21,7 @@ use crate::validate::sizes::{self, Blobs};
 use crate::validate::{self, task_queue, unsupported};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Long-polls for a workflow task, and returns it with its task token. The response is empty if none came in time.
     #[allow(deprecated)]
     pub(super) async fn poll_workflow_task_queue(
         &self,
@@ -52,6 +53,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .unwrap_or_default())
     }
 
+    /// Validates a worker's completion of a workflow task, and has the node apply it. The response may carry the next
+    /// workflow task and eager activity tasks, each with its token.
     pub(super) async fn respond_workflow_task_completed(
         &self,
         call: Call<RespondWorkflowTaskCompletedRequest>,
@@ -63,6 +66,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         validate::length("Identity", &request.identity)?;
         validate::versioning::completed(&request)?;
+        // A worker may send a large completion in several pages, if the namespace has that switched on.
         if !self.switches(&namespace).completion_pages {
             unsupported::completion_pages(&request, &namespace.name)?;
         } else if request.page_number < 0 {
@@ -83,6 +87,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &mut request.worker_instance_key,
             &mut request.worker_control_task_queue,
         )?;
+        // An invalid input for the system endpoint of Nexus fails the workflow task instead of being refused here.
         let invalid_inputs = self.normalise_system_commands(&namespace, &mut request.commands)?;
         request.namespace = namespace.name.clone();
         let blobs = self.blobs(&namespace);
@@ -116,6 +121,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(response)
     }
 
+    /// Fails the workflow task that the token names.
     pub(super) async fn respond_workflow_task_failed(
         &self,
         call: Call<RespondWorkflowTaskFailedRequest>,

@@ -92,6 +92,7 @@ impl<'de> Visitor<'de> for Writer<'_> {
         Ok(())
     }
 
+    /// Writes an object with sorted keys. The key `self.without` is left out of this object, but not of nested ones.
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
         // Keys can be sorted only when all are known, so each value is written to a buffer of its own first.
         let mut sorted = BTreeMap::new();

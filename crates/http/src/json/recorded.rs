@@ -94,6 +94,7 @@ fn normalise_message(
                     normalise_value(&field, value, unknown)?;
                 }
             }
+            // An unknown event type is an error, unless the event says that workers may ignore it. Then it is left out.
             (_, value) if may_ignore && field.full_name() == EVENT_TYPE => {
                 if normalise_value(&field, value, unknown).is_err() {
                     unknown.add(&format!(
@@ -111,7 +112,8 @@ fn normalise_message(
     Ok(())
 }
 
-/// Normalises one value of a field. An unknown enum value becomes the default.
+/// Normalises one value of a field. An unknown enum value becomes the default, except that an unknown event type is an
+/// error.
 fn normalise_value(
     field: &FieldDescriptor,
     value: &mut Value,

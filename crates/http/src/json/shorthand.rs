@@ -68,7 +68,7 @@ impl InlinePayload<'_> {
     }
 }
 
-/// The shorthand of a [`Kind::Payload`]; `None` if it would lose something.
+/// The shorthand of a [`Kind::Payload`], which is the JSON that it holds; `None` if that would lose something.
 pub(super) fn inline(payload: &DynamicMessage) -> Option<InlinePayload<'_>> {
     let mut metadata: Option<&Field> = None;
     let mut data: &[u8] = &[];
@@ -87,6 +87,7 @@ pub(super) fn inline(payload: &DynamicMessage) -> Option<InlinePayload<'_>> {
             .and_then(Field::as_bytes)
     };
 
+    // The number of entries ensures that there is no metadata beyond what the shorthand implies.
     match (value(ENCODING)?.as_ref(), metadata.len()) {
         (NULL, 1) if data.is_empty() => Some(InlinePayload::Text("null")),
         (PLAIN, 1) => Some(InlinePayload::Text(
@@ -110,8 +111,8 @@ type Members<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Expands the shorthand of a [`Kind::Payload`] to its canonical JSON. `None` if `value` is a payload already.
 ///
-/// With `eager`, only an object that looks exactly like a payload is taken for one. Without it, every object is that has
-/// no other fields than a payload's.
+/// With `eager`, an object is taken for a payload only if it looks exactly like one. Without it, any object is taken
+/// for one that has no other fields than a payload's.
 pub(super) fn expanded(value: &RawValue, eager: bool) -> serde_json::Result<Option<Value>> {
     let text = value.get();
     if text == "null" {

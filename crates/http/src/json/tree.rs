@@ -190,12 +190,15 @@ impl Node<'_> {
 impl<'de> DeserializeSeed<'de> for Node<'_> {
     type Value = Value;
 
+    /// Parses one value into canonical JSON. A payload in shorthand, the JSON that it holds, is expanded to metadata
+    /// and data. A failure's chain of causes is shortened before it is parsed.
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Value, D::Error> {
         match &self.shape {
             Shape::Message(message)
                 if shorthand::Kind::of(message) == Some(shorthand::Kind::Payload) =>
             {
                 let raw = <&RawValue>::deserialize(parser)?;
+                // In a history file, an object whose metadata name an encoding is a payload, whatever else it has.
                 if self.state.is_recorded && shorthand::has_encoding(raw) {
                     return self.with(Shape::Plain).parse(raw.get());
                 }
@@ -206,6 +209,7 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
             }
             Shape::Message(message) if message.full_name() == FAILURE => {
                 let raw = <&RawValue>::deserialize(parser)?;
+                // `Shape::Fields` is a failure that has been shortened, so this arm does not take it again.
                 self.with(Shape::Fields(message.clone()))
                     .parse(&causes::shortened(raw.get()))
             }
@@ -272,6 +276,7 @@ impl<'de> Visitor<'de> for Node<'_> {
         Ok(value.into())
     }
 
+    /// Parses an array, with the shape that the descriptor gives its elements, and counts them against the limits.
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
         let shape = match &self.shape {
             Shape::List(shape) => Shape::clone(shape),
@@ -297,6 +302,8 @@ impl<'de> Visitor<'de> for Node<'_> {
         Ok(list.into())
     }
 
+    /// Parses an object, which is a message, a map or plain JSON, and counts it against the limits. Each value is
+    /// parsed with the shape of its field; unknown keys are kept.
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         self.count(1)?;
 

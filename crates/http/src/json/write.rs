@@ -76,6 +76,7 @@ impl Writer {
         self.raw(if separator == '{' { "{}" } else { "}" });
     }
 
+    /// Writes the value of a field: a list as an array, and a map as an object with sorted keys.
     fn field(&mut self, field: &FieldDescriptor, value: &Value) {
         match value {
             Value::List(elements) => {
@@ -110,6 +111,7 @@ impl Writer {
         }
     }
 
+    /// Writes a single value in protobuf's JSON mapping. `kind` is needed only to find the name of an enum value.
     fn value(&mut self, kind: &Kind, value: &Value) {
         match value {
             Value::Bool(value) => self.raw(if *value { "true" } else { "false" }),
@@ -166,7 +168,8 @@ impl Writer {
             "Any" => self.any(message),
             _ => {
                 let begin = self.out.len();
-                // A value that JSON cannot express is left out, as a field mask whose path has no camelCase form.
+                // A value that JSON cannot express, such as a field mask whose path has no camelCase form, becomes
+                // null.
                 if serde_json::to_writer(&mut self.out, message).is_err() {
                     self.out.truncate(begin);
                     self.raw("null");
@@ -212,7 +215,8 @@ impl Writer {
         }
     }
 
-    /// Writes a payload or a list of payloads as shorthand. Returns false, and writes nothing, if the message has none.
+    /// Writes a payload or a list of payloads as shorthand, which is the JSON that they hold. Returns false, and writes
+    /// nothing, if the message is of another type or its shorthand would lose something.
     fn try_shorthand(&mut self, message: &DynamicMessage) -> bool {
         match shorthand::Kind::of(&message.descriptor()) {
             Some(shorthand::Kind::Payload) => {

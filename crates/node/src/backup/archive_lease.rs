@@ -119,6 +119,7 @@ pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
 }
 
 /// Checks the lease in the archive settings that an operator has requested, given the cluster's `current` settings.
+/// The lease is how long the cluster works on after it last found its archive open; 0 means for ever.
 pub(super) fn validate(
     wanted: &ArchiveRecord,
     current: Option<&ArchiveRecord>,
@@ -138,6 +139,7 @@ pub(super) fn validate(
             && current.lease_s != 0
             && current.lease_s != wanted.lease_s
     });
+    // An empty address stops the backup, which is allowed.
     if changes_lease && !wanted.address.is_empty() {
         return Err(Error::FailedPrecondition(
             "the lease of a running backup cannot be changed; end that first: mainstay backup stop"

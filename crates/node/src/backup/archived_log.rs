@@ -185,7 +185,7 @@ pub(crate) fn problem(note: Option<&ArchiveStatus>) -> Option<String> {
     ))
 }
 
-/// Starts or stops continuous archiving. Returns the stored setting.
+/// Starts, changes or stops continuous archiving; an empty address in `wanted` stops it. Returns the stored setting.
 pub(crate) async fn decide<R: Runtime>(
     node: &Node<R>,
     wanted: ArchiveRecord,

@@ -91,6 +91,7 @@ pub(crate) fn parts<R: Runtime>(
     checkpoints: Checkpoints<R>,
     point: BackupPoint,
 ) -> BackupParts {
+    // The range of store keys that holds a group's rows.
     let range_of = |group: &BackupGroup| {
         let (_, from, to, _) = node.shard(group.group).ok()?.range();
         Some(Range {
@@ -155,6 +156,7 @@ async fn next_part<R: Runtime>(
             }
         };
 
+        // Other nodes keep their checkpoints for this backup only while their leases are renewed.
         if checkpoints.renewed + RENEW_EVERY.get() < R::Instant::now() {
             change_leases(&cursor.node, &checkpoints, LeaseChange::Renew).await?;
             checkpoints.renewed = R::Instant::now();

@@ -122,6 +122,7 @@ fn read_expired_run(
         return Ok(None);
     }
 
+    // Read all events, from the first one on and not in reverse.
     let mut history = RawHistory::default();
     shard.history(
         &run.entity,
@@ -235,6 +236,7 @@ impl<R: Runtime> Node<R> {
             }
 
             // The scan begins at the time of `after`, so it may meet timers of the previous page.
+            // A suspended workflow is left out, since its timers must wait.
             let is_wanted = after.map(sort_key) < Some(sort_key(&timer))
                 && serving.serves(slot_of_timer(&timer))
                 && suspended.has(&timer.namespace_id, &timer.workflow_id) == Ok(false);

@@ -81,7 +81,8 @@ fn in_phase(phase: Phase) -> FenceRecord {
     }
 }
 
-/// Begins a planned fence, whose drain lasts for `drain_ms`. Does nothing if the cluster is draining or fenced already.
+/// Begins a planned fence, which stops the cluster so that a standby can take over. For `drain_ms` it dispatches no
+/// tasks and still accepts results. Does nothing if the cluster is draining or fenced already.
 pub(crate) async fn begin<R: Runtime>(node: &Node<R>, drain_ms: u64) -> Result<(), Error> {
     if drain_ms > DRAIN_MAX_MS {
         return Err(Error::invalid(format!(
@@ -109,10 +110,11 @@ pub(crate) async fn begin<R: Runtime>(node: &Node<R>, drain_ms: u64) -> Result<(
     }
 }
 
-/// Begins to lift the fence.
+/// Begins to lift the fence, which has stopped the cluster for a standby.
 ///
 /// A complete fence only goes to `Lifting`. The archiver opens it from there, unless a standby is promoted first. The
-/// request's flags skip that step: `without_archive` unless a promotion is known, and `force` in any case.
+/// request's flags skip that step: `without_archive` unless a promotion is known (`Superseded`), and `force` in any
+/// case.
 pub(crate) async fn lift<R: Runtime>(
     node: &Node<R>,
     fence: FenceRecord,
@@ -135,7 +137,8 @@ pub(crate) async fn lift<R: Runtime>(
     node.replace_fence(fence.epoch, in_phase(next)).await
 }
 
-/// Ends the drain, and copies the fence into the shards that this node leads, until the node stops.
+/// The background task of the fence, which stops the cluster for a standby. It ends the drain when its time is over,
+/// and copies the fence into the shards that this node leads. It runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut epoch = 0;
     // When this node first saw the fence of `epoch`.

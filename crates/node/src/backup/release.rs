@@ -45,8 +45,11 @@ impl LeaderCall for CountDue {
         call::Call::CountDue(self.request)
     }
 
+    /// Counts the overdue timers of one shard, at its leader, before a restored cluster resumes work. With `pass_over`
+    /// it also has the overdue schedules skip their missed actions.
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<DueWork, Error> {
-        // Frozen slots are in no shard's count, and their schedules could not skip.
+        // Slots are frozen while a split has taken them from this shard, and is not yet published. No shard would count
+        // their timers, and their schedules could not skip.
         let placement = node.state().slots.placement();
         let serving = node.state().serving(attempt.group);
         let has_frozen_slots = placement
@@ -106,6 +109,7 @@ fn overdue_in<R: Runtime>(node: &Node<R>, group: u32) -> Result<Overdue, Error> 
             return false;
         }
 
+        // A shard may still have rows of slots that it does not serve, because of a split.
         if serving.serves(slot_of_timer(&row)) {
             match row.kind() {
                 Kind::Retention | Kind::Batch | Kind::StandaloneRetention => {
@@ -143,7 +147,8 @@ async fn count_due_everywhere<R: Runtime>(
     Ok(total)
 }
 
-/// Releases a restored cluster, or lifts the fence of a fenced one. A dry run only reports what would happen. Idempotent.
+/// Releases a restored cluster, which until then is held and does nothing to the outside world, or lifts the fence of a
+/// fenced one. A dry run only reports what would happen. Idempotent.
 pub(crate) async fn release<R: Runtime>(
     node: &Node<R>,
     request: &ReleaseClusterRequest,
@@ -180,6 +185,7 @@ pub(crate) async fn release<R: Runtime>(
         });
     }
 
+    // This only counts the overdue work. With `pass_over`, below, schedules also skip their missed actions.
     let due = count_due_everywhere(node, peer::CountDue { pass_over: false }).await?;
     if request.dry_run {
         return Ok(ReleaseClusterResponse {

@@ -49,6 +49,7 @@ pub(crate) fn position_in<R: Runtime>(
     }
 
     let shard = node.shard(group)?;
+    // This fails while the replicas have not agreed on an entry that failed in apply here.
     groups::ensure_confirmed(node, group, checkpoint)?;
 
     let (.., position_key) = shard.range();

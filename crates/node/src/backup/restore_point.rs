@@ -218,6 +218,7 @@ pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPo
     let begun = R::Instant::now();
     let (barriers, failure) = write_barrier::raise(node).await;
     let taken_ns = node.now().as_nanos();
+    // The barriers are lifted at once: raising them has already given the index that each group had applied.
     let lifted = barriers.lift().await;
     let paused = R::Instant::now() - begun;
 

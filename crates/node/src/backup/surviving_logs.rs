@@ -83,7 +83,8 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// Chooses the best log of a group that can be applied.
+/// Chooses, after a loss of quorum, the best surviving log of a group for which some survivor has usable rows. The best
+/// log is the one that Raft would elect. The result also names a better log that had to be left out.
 pub(super) fn choose(survivors: &[Survivor], group: u32) -> Result<Choice<'_>, StorageError> {
     let mut candidates = Vec::new();
     for survivor in survivors {
@@ -140,7 +141,8 @@ type Visit<'a> = dyn FnMut(Vec<Entry>, Bytes) -> Result<(), StorageError> + 'a;
 impl LogReplay<'_> {
     /// Applies all of the log, uncommitted entries too, and returns the shard.
     ///
-    /// Rows that a split has moved are deleted only for the new shards in `arrived`. For any other, they are the only copy.
+    /// `arrived` has the new shards of splits that have all their rows. An entry that deletes moved rows is applied
+    /// only if they went to one of those, since otherwise the rows here are the only copy.
     pub(super) fn apply(&self, arrived: &BTreeSet<u32>) -> Result<Shard, StorageError> {
         let shard = Shard::new(self.group, Arc::clone(&self.rows_of.state));
         let position = shard.applied()?;
@@ -153,6 +155,8 @@ impl LogReplay<'_> {
             Ok(())
         })?;
 
+        // The whole log counts as written by another release, so any other entry that fails is an error and not
+        // discarded.
         let shard = shard.discarding(discarded).inheriting(u64::MAX);
         // The target of an aborted split names itself when it deletes its copy.
         let has_other_copy = |target: u32| target == self.group || arrived.contains(&target);

@@ -264,6 +264,7 @@ impl Recovery<'_> {
         };
 
         let shard = replay.apply(&self.arrived)?;
+        // The shard is the target of a split and has all its rows, so its source may delete them.
         if shard.serving()?.has_arrived() {
             self.arrived.insert(group);
         }

@@ -60,7 +60,10 @@ impl LeaderCall for BarrierCall {
 }
 
 impl BarrierCall {
-    /// Raises the barrier of a group that this node leads, at a point where every discard has its verdict.
+    /// Raises the write barrier of a group that this node leads, so that it proposes nothing more.
+    ///
+    /// An entry that fails in apply is discarded, and a later entry, the verdict, confirms that for all replicas. While
+    /// a discard lacks its verdict, the barrier is lifted again and retried.
     async fn raise_here<R: Runtime>(&self, node: &Node<R>) -> Result<StandsStill, Error> {
         let group = node.group(self.group)?;
         let expires_after = Duration::from_millis(self.request.for_ms);
@@ -147,6 +150,8 @@ fn shutting_down<T>(_: impl Sized) -> Result<T, Error> {
 
 /// Raises the barriers of all groups concurrently. Returns those that are up, and the first error of the others.
 pub(super) async fn raise<R: Runtime>(node: &Node<R>) -> (Barriers<R>, Option<Error>) {
+    // Each barrier has a task, its holder, which raises it, reports the outcome, and lifts it when its guard is
+    // dropped.
     let mut outcomes = Vec::new();
     let mut guards = Vec::new();
     let mut holders = Vec::new();

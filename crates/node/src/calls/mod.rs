@@ -39,7 +39,7 @@ use crate::{groups, nexus, peer_messages};
 /// An answer under way. Each call has its own box: one future for all calls would be as large as the largest of them.
 pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
-/// Answers a call of another node.
+/// Answers a call of another node. `attempt` has the group that the call is for, and how long its caller still waits.
 pub(crate) fn answer<R: Runtime>(
     node: Node<R>,
     attempt: Attempt,
