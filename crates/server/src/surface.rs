@@ -33,7 +33,8 @@ use crate::{FAILED, config, serve};
 
 type Lines = BTreeSet<String>;
 
-/// Fails if a line of the file is no longer true, or if something is new that the file does not have.
+/// Compares the interface as it is `now` with its record in `tests/surface/`. Fails if a recorded line is gone, or if a
+/// line is new. With `MAINSTAY_WRITE` set, new lines are added to the record instead.
 fn compare(file: &str, now: &Lines) {
     // Asked for when the test runs: a build may be kept while its checkout moves.
     let folder = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is");
@@ -129,7 +130,7 @@ fn settings_stay() {
     let of_clients = profile::VARIABLES.iter().map(|(name, _)| *name);
     let of_clients = of_clients.chain([profile::PROFILE, profile::CONFIG_FILE, profile::DATA_DIR]);
     let asked = RefCell::new(of_clients.map(str::to_owned).collect::<Vec<_>>());
-    // Which variables are read depends on what others hold.
+    // Which variables are read depends on the values of others, so try with none set and with all set.
     for held in [None, Some("http://127.0.0.1:1")] {
         let value = |name: &str| {
             asked.borrow_mut().push(name.to_owned());

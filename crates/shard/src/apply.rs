@@ -328,7 +328,8 @@ impl Shard {
         })
     }
 
-    /// Applies one entry, or discards it if it is known to fail. `failure` says why it failed in an earlier pass.
+    /// Applies one entry, or discards it (skips its command, and records that) if it is known to fail. A pass is one
+    /// attempt to apply a batch, and `failure` says why the entry failed in an earlier one.
     ///
     /// The inner error says why it failed in this pass, which the caller must then drop. The outer one stops the replica.
     fn apply_or_discard(
@@ -362,6 +363,8 @@ impl Shard {
         };
 
         let mut outcome = match op_of(&entry) {
+            // The leader's verdict lists the entries that it has discarded. This replica must have discarded the same
+            // ones.
             Some(Op::ConfirmDiscards(verdict)) if pass.has_fault_isolation() => {
                 sometimes!("isolation: discards confirmed");
                 Ok(isolation::confirm(pass, verdict)?)
@@ -417,7 +420,8 @@ impl Shard {
         outcomes::forget(&mut pass.overlay, log_index, now_ns)?;
 
         let mut command = entry.command.unwrap_or_default();
-        // This refusal is not remembered, since a retry may come after the fence is lifted.
+        // A fence stops a cluster's changes before its standby takes over. This refusal is not remembered, since a
+        // retry may come after the fence is lifted.
         if let Err(refusal) = fence::ensure_not_fenced(&pass.fence, command.op.as_ref()) {
             return Ok(EntryOutcome {
                 reply: Err(refusal),
@@ -425,7 +429,9 @@ impl Shard {
             });
         }
 
-        // Nor is this one: the shard that serves the entity answers the retry.
+        // A split may have moved the entity to another shard. That refusal is not remembered either: the other shard
+        // answers the retry. `left_out` has the positions of the messages that were removed from a delivery for this
+        // reason.
         let Admission::AllExcept(left_out) = pass.serving.admit(&mut command) else {
             sometimes!("shard: command for a slot that has moved");
             return Ok(EntryOutcome {
@@ -437,7 +443,9 @@ impl Shard {
         self.commands.add(&command);
         let mut effects = Vec::new();
 
-        // Nor this one: a retry may come after the hold has ended.
+        // An entity may be suspended, after a failed entry or during a migration. That refusal is not remembered
+        // either, since a retry may come after it has ended. `deferred` has the positions of the parts that were
+        // removed for this reason.
         let deferred = match isolation::admit(pass, &mut command, &mut effects)? {
             Ok(deferred) => deferred,
             Err(refusal) => {
@@ -468,6 +476,7 @@ impl Shard {
         if let Some(Effect::FenceChanged(changed)) = effects.last() {
             pass.fence.clone_from(changed);
         }
+        // This carries out `force`, and ends the suspension of a workflow that is resumed, terminated or deleted.
         if has_fault_isolation
             && reply.is_ok()
             && let Err(refusal) = isolation::finish(overlay, &command, entry.version, &mut effects)?
@@ -482,7 +491,8 @@ impl Shard {
             "a new leader, who has only the rows, would not carry it out"
         );
 
-        // The gaps are filled in the reverse order of the removals, since each list has the positions of its own time.
+        // The reply needs an outcome for each message that was removed above. They are inserted in the reverse order of
+        // the removals, since the positions in `deferred` do not count the messages in `left_out`.
         leave_gaps(&mut reply, &deferred, &isolation::DEFERRED);
         leave_gaps(&mut reply, &left_out, &MessageOutcome::default());
         outcomes::remember(overlay, &entry.command_id, &reply);
@@ -588,13 +598,17 @@ fn apply_in_engine(
     command: &mut Command,
     effects: &mut Vec<Effect>,
 ) -> Result<Result<Reply, Error>, StorageError> {
+    // A permit admits one attempt under a task queue's concurrency limit. It is void if the queue's owner no longer
+    // counts it.
     if permits::is_void(overlay, command)?
         && let Some(Op::StartActivityTask(start)) = &mut command.op
     {
-        // The engine refuses it, unless it repeats a start that has happened or the limit is gone.
+        // Without a permit the engine refuses the start, unless it repeats one that has happened or the limit is gone.
         start.permit = None;
     }
 
+    // If the command frees a namespace's name, API keys lose their grants for it, so that none passes to the next
+    // namespace of that name.
     let freed_name = ended_grants::name_freed_by(overlay, command.op.as_ref())?;
     let outcome =
         engine::apply(context, overlay, command).map_err(|fault| corrupt("apply", fault))?;
@@ -626,6 +640,7 @@ fn apply_in_engine(
         // The engine does not know these rows of a namespace, so the shard removes them.
         sometimes!("namespace deletion: removed from a shard");
         effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
+        // The last argument lists the queues that are still limited, and there are none.
         permits::remove_lowest(overlay, &removed.namespace_id, [])?;
         if context.version >= features::QUEUE_CONFIGS_END_WITH_NAMESPACES {
             let entity = EntityKey {

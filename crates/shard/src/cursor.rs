@@ -289,7 +289,8 @@ impl Lists<'_> {
         })
     }
 
-    /// The places in the section's list that a range of postings or of pointers leads to.
+    /// The places (time and run id) in the section's list that a range of index entries leads to. Those
+    /// are postings, which index a value, or pointers, which index a run id.
     fn places_of_entries(
         &self,
         from: &[u8],

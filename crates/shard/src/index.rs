@@ -102,8 +102,9 @@ pub fn message_id(message: &EntityMessage) -> Option<MessageId> {
     })
 }
 
-/// Stores the low-water mark of a source slot, and deletes the outcomes of its messages below the mark. Both happen in one
-/// entry, so a late copy of a message meets either its outcome or the mark.
+/// Stores the low-water mark of a source slot, below which all of its messages are acknowledged, and deletes the
+/// outcomes that were kept to deduplicate those. Both happen in one entry, so a late copy of a message meets either its
+/// outcome or the mark.
 fn raise_low_water_mark(overlay: &mut Overlay<'_>, lowest: MessageId) -> Result<(), StorageError> {
     let keys = overlay.keys;
     overlay.put(

@@ -63,7 +63,8 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
     if level < features::BELOW_MARK_OUTCOME
         && let Some(Op::AcknowledgeMessages(acknowledged)) = &mut command.op
     {
-        // The destination has heard of the level before this node. The message stays in the outbox, and is answered so again.
+        // The destination has heard of the level before this node, and has sent an outcome that the old level lacks.
+        // Without the acknowledgement the message stays in the outbox, and is delivered again.
         acknowledged.messages.retain(|message| {
             !message
                 .outcome
@@ -171,7 +172,8 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         .map_or(Ok(()), |op| ensure_known(level, op))
 }
 
-/// Refuses an operation that means something else, or nothing, at this level.
+/// Refuses an operation that the cluster's feature level lacks, or that uses a field without which it would mean
+/// something else.
 fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
     let needed = OpSpec::of(Some(op)).level;
     let too_low = |subject: &str, needed: u32| {
@@ -230,13 +232,14 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         {
             lagging()
         }
-        // Without its question the message would be answered as if there were no such child.
+        // Older nodes would lose the field that asks for a child, and answer as if there were no such child.
         Op::DeliverMessages(delivery)
             if level < features::OPERATION_IMPORT_WORKFLOW && asks_for_child(delivery) =>
         {
             lagging()
         }
         _ if level >= needed => return Ok(()),
+        // From here on the whole operation is of a later level, and the arms only choose the error.
         Op::PutAccess(_) => too_low("API keys and other settings of access need", needed),
         Op::PutFence(_) => too_low("a fence needs", needed),
         Op::PutArchival(_) => too_low("archival needs", needed),

@@ -130,8 +130,8 @@ fn take_old_row(
     Ok(old_row)
 }
 
-/// Replaces the postings and the count of the `old` record with those of the `new` one. It writes
-/// only what differs.
+/// Replaces the postings (index entries of values) and the status count of the `old` record with those
+/// of the `new` one. `None` stands for no record. It writes only what differs.
 fn reindex(
     overlay: &mut Overlay<'_>,
     old: Option<&VisibilityRecord>,
@@ -223,6 +223,7 @@ pub(crate) fn counts(
     moved: std::ops::Range<u32>,
 ) -> Result<BTreeMap<i32, i64>, StorageError> {
     let prefix = keys.counters(namespace_id);
+    // Each counter covers a range of `SLOTS_COUNTED` slots and one status. Status 0 gives the first key of a range.
     let first_counter_from =
         |slot: u32| keys.counter(namespace_id, (slot as u16).div_ceil(SLOTS_COUNTED), 0);
     let moved_from = first_counter_from(moved.start);

@@ -71,6 +71,8 @@ impl Slots {
                 is_exact: true,
             }
         };
+        // In an exact section the target must have just the source's rows of these slots, which the source then
+        // deletes. The other sections have rows of no slot, which are copied whole and stay.
         let whole = |space: u8, is_exact| Section {
             from: vec![space],
             to: vec![space + 1],
@@ -232,8 +234,9 @@ impl Shard {
                 .store()
                 .get(&[&self.keys().number()[..], &key].concat())?;
 
-            // A frozen shard still takes low-water marks, which delete outcomes, and those changes are not tracked any
-            // more. With neither the outcome nor the mark, the target would execute a late copy of the message again.
+            // A deleted outcome of a message is sent with the low-water mark that replaces it, since a frozen shard
+            // still raises its marks after changes are no longer tracked. With neither, the target would execute a late
+            // copy of the message again.
             if value.is_none() {
                 keys.extend(mark_that_replaces(&key));
             }
@@ -354,7 +357,8 @@ pub fn dropped_for(entry: &[u8]) -> Option<u32> {
     }
 }
 
-/// Applies a `DropSlots` entry: deletes the next page of the rows that were handed off, and stores where to go on.
+/// Applies a `DropSlots` entry: deletes the next page of the rows that a split has handed off to another shard, and
+/// stores where to go on. It does nothing if the split is unknown or its rows are gone already.
 pub(crate) fn drop_some(
     overlay: &mut Overlay<'_>,
     serving: &mut ServedSlots,

@@ -175,6 +175,10 @@ impl OrderedPage<'_> {
 
     /// Merges the ordered scans of all shards and lists, until the page is full, the scan limit is
     /// reached, or no row is left.
+    ///
+    /// A group is the rows with the same value of the ordering attribute. It is exact if the index has
+    /// them in the requested order; otherwise it is read whole and sorted. Runs are shown as they were at
+    /// `as_of_ns`, the time of the first page. Returns the rows, and the position of the next page.
     fn read_by_scan(
         &self,
         lists: &[Lists<'_>],

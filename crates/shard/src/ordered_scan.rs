@@ -146,7 +146,8 @@ impl<'a> ScannedRows<'a> {
         Ok(Some(next_value))
     }
 
-    /// Makes `group` the current group, and positions the scan at its first row or after `place`.
+    /// Makes `group`, the rows with one value of the ordering attribute, the current group. Positions the
+    /// scan at its first row or after `place`. It leaves no cursor if this list has nothing more of the group.
     fn open_group(
         &mut self,
         group: Group,
@@ -196,6 +197,7 @@ impl<'a> ScannedRows<'a> {
         };
         let mut cursor = self.lists.cursor(&section, position.as_ref())?;
 
+        // Runs that closed after the first page count as open, so they are buffered to be sorted among the open ones.
         if is_closed_list {
             self.buffer_closed_late(&mut cursor, place)?;
         }
@@ -257,7 +259,8 @@ impl<'a> ScannedRows<'a> {
         names.find(|name| scan.compare(&Some(name.clone()), &previous).is_gt())
     }
 
-    /// The next value after `previous` that has a posting in this list, within the scan's bounds.
+    /// The next value after `previous` that has a posting (an index entry) in this list, within the scan's
+    /// bounds and in its direction.
     fn next_posting(&self, previous: Option<&[u8]>) -> Result<Option<Vec<u8>>, StorageError> {
         let ScanRange {
             namespace_id,
@@ -327,8 +330,8 @@ impl<'a> ScannedRows<'a> {
 
     /// The group of the next close time after `previous`.
     ///
-    /// Open runs and those that closed late form one group, whose close time is the end of time. It
-    /// comes first in a descending scan, and last in an ascending one.
+    /// Open runs and those that closed after the first page was read form one group, whose close time is
+    /// the end of time. It comes first in a descending scan, and last in an ascending one.
     fn next_close_time(
         &self,
         previous: Option<&[u8]>,

@@ -75,7 +75,8 @@ pub(crate) fn remember(overlay: &mut Overlay<'_>, command_id: &[u8], reply: &Res
     }
 }
 
-/// Deletes some expired outcomes, if it is the turn of the entry at `log_index`.
+/// Deletes some expired outcomes, which are the replies that are kept to deduplicate commands. It acts only at every
+/// `FORGET_EVERY`th log index, and goes on from the last key that it deleted.
 pub(crate) fn forget(
     overlay: &mut Overlay<'_>,
     log_index: u64,
@@ -98,6 +99,7 @@ pub(crate) fn forget(
             ));
         }
     };
+    // A command id begins with the time of its first proposal, so the keys sort by age.
     let expired_before_ns = now_ns.saturating_sub(KEPT_NS).max(0);
     let until = keys.outcome(&expired_before_ns.to_be_bytes());
     if from >= until {

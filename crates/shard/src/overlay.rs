@@ -193,6 +193,7 @@ impl Store for Overlay<'_> {
         self.value(&self.row_key(entity, row)).map_err(fault)
     }
 
+    /// Visits the ids and values of one table of an entity or run, from the id `from` on, until `visit` returns false.
     fn scan(
         &self,
         entity: &EntityKey,

@@ -87,7 +87,8 @@ pub struct Reconciliation {
     pub operations: Vec<crate::NexusFinding>,
 }
 
-/// Makes the shards consistent with each other. `shards` is indexed by group number, so the metadata group is first.
+/// Makes the shards consistent with each other after a quorum loss, which has cut their logs at different times.
+/// Returns what the operator is to be told. `shards` is indexed by group number, so the metadata group is first.
 /// `placement` comes from [`crate::reconcile_splits`], which must run before.
 ///
 /// # Errors
@@ -119,6 +120,7 @@ pub fn reconcile(
         recovered.shard.repair(recovered.applied, &entity, repair)?;
     }
 
+    // Delete what deduplicates messages. A shard that has lost the end of its log uses some sequences a second time.
     for recovered in shards.iter() {
         recovered.shard.forget_received()?;
     }
@@ -238,7 +240,8 @@ impl<'a> Comparison<'a> {
         Ok(self.heirs.insert(heirs))
     }
 
-    /// Compares a child's row in the parent's run `run` with the child's own shard, and repairs what one side has missed.
+    /// Compares a child's row in the parent's run `run` with the child's own shard after a quorum loss, and queues
+    /// repairs for what one side has missed. `home` is the parent with its shard.
     fn compare_child(
         &mut self,
         home: &Home<'a>,
@@ -254,6 +257,7 @@ impl<'a> Comparison<'a> {
         // A start that is not answered yet is still to be delivered, and needs no repair.
         let is_under_way =
             child.run_id.is_empty() && (is_open || is_in_outbox(home, child.sequence)?);
+        // A reset copies children to the new run. Only the last run that has the child may repair it.
         let heirs = self.heirs_of(home)?;
         if is_under_way || heirs.is_handed_on(run, child) {
             return Ok(());
@@ -263,7 +267,7 @@ impl<'a> Comparison<'a> {
         let is_done = !is_open && heirs.is_end_known(child);
         let child_home = self.home(&home.entity.namespace_id, &child.workflow_id)?;
         if child_home.group == home.group {
-            // One log had both.
+            // Parent and child share one log, so they cannot disagree.
             return Ok(());
         }
 
@@ -283,6 +287,7 @@ impl<'a> Comparison<'a> {
         let lives_on =
             is_open || child.policy() == Policy::Abandon || (was_superseded && !is_withdrawn);
 
+        // `last` is the last run of the child's chain, or `None` if nothing is left of it.
         match last {
             None if is_withdrawn || is_done => {}
             // Nothing is left of the child, and its shard's log may end before its start: it is lost, and was not deleted.
@@ -323,7 +328,8 @@ impl<'a> Comparison<'a> {
                     self.repair(home, close);
                 }
             }
-            // The child waits for its parent's release. If the start is recorded, `compare_parent` sees to that.
+            // The child waits for its release, the parent's permission to begin. If the start is recorded,
+            // `compare_parent` sees to that.
             Some((last, record)) if record.awaits_parent && child.run_id.is_empty() => {
                 self.repair(&child_home, Repair::Release { run: last });
             }
@@ -332,8 +338,9 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// If this workflow is a child in another shard than its parent: marks it as an orphan if the parent has forgotten it, or
-    /// releases it if it waits for a release that will not come.
+    /// Repairs a child whose parent is in another shard. If the parent has lost the event that started it, the child is
+    /// marked as an orphan, which the parent adopts when it asks for that child again. If the child waits for a release
+    /// (the parent's permission to begin) that will not come, it is released.
     fn compare_parent(
         &mut self,
         home: &Home<'a>,
@@ -387,7 +394,8 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Compares the workflows that a schedule has started with their shards.
+    /// Compares the workflows that a schedule has started (its actions) with their shards after a quorum loss, and
+    /// queues repairs. A lost workflow is started again, and gets any pending order to stop again too.
     fn compare_actions(
         &mut self,
         home: &Home<'a>,
@@ -455,7 +463,7 @@ impl<'a> Comparison<'a> {
             return self.tell_end(&action_home, last);
         }
 
-        // The schedule orders a workflow to make way only once, and does not record when.
+        // The schedule cancels or terminates a workflow only once, and does not record when. So any time is possible.
         let order = match action.stop() {
             ScheduleStop::Unspecified => return Ok(()),
             ScheduleStop::Cancel => StopOrder::Cancel,

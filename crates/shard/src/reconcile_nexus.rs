@@ -321,7 +321,9 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Attaches a callback to its pending operation. If there is none, reports the operation if its caller has lost it.
+    /// Attaches a handler's completion callback to the pending operation that its token names. Each run of a handler's
+    /// chain has a copy, and the greatest `Delivery` counts. If the operation is not pending, reports it if its caller
+    /// has lost it.
     fn compare_callback(
         &mut self,
         handler: &Home<'_>,
@@ -469,7 +471,9 @@ impl<'a> Cluster<'a> {
         by_id.or_else(|| all().find(|endpoint| endpoint.name == operation.endpoint))
     }
 
-    /// Decides what to do about a pending operation, by the table at the top of this file. None if it will end by itself.
+    /// Decides what to do about a pending operation after a quorum loss, by the state of its handler's completion
+    /// callback (see the table at the top of this file). None if it will end by itself. `Undecided` leaves it to the
+    /// operator.
     fn judge(&self, pending: &PendingOperation<'_>) -> Result<Option<NexusVerdict>, StorageError> {
         // An earlier release would record the answer to a repeated call as a second event.
         let may_repeat_calls = pending.caller.shard.level()? >= features::REPEATED_NEXUS_CALLS;
@@ -574,6 +578,7 @@ impl<'a> Cluster<'a> {
         }
 
         let run = run_id(&operation.run_id)?;
+        // A standalone operation has no Scheduled event.
         if operation.scheduled_event_id == 0 {
             return Ok(standalone_operation(&caller, run)?.is_none());
         }
@@ -606,7 +611,8 @@ enum WorkKind {
 }
 
 impl<'a> LinkedWork<'a> {
-    /// None if the link is to something that takes no callback, such as a signal.
+    /// The work that a link in a handler's answer leads to: a workflow, a request to one, or an activity. None if the
+    /// link is to something that takes no callback, such as a signal.
     fn of(link: &'a Link) -> Option<Self> {
         match link.variant.as_ref()? {
             link::Variant::WorkflowEvent(event) => {
@@ -669,7 +675,8 @@ fn links_of_start(pending: &PendingOperation<'_>) -> Result<Vec<Link>, StorageEr
             end,
             false,
             &mut |(_, batch)| {
-                // Without a readable event the operation is named, and `data check` finds the damage.
+                // An unreadable event is skipped. The operation is then reported as undecided, and `data check` finds
+                // the damage.
                 let events = batch.events.iter();
                 started = events
                     .filter_map(|event| decode("an event", event).ok())

@@ -60,8 +60,9 @@ pub struct ReconciledSplits {
     pub copied_again: Vec<SplitRecord>,
 }
 
-/// Makes all groups agree on which shard serves which slots. `groups` has the metadata group and then each shard that it
-/// knows, and gains those that only their sources know. `first_shards` is the number with which the cluster was founded.
+/// Makes all groups agree on which shard serves which slots, after a quorum loss has cut their logs in different phases
+/// of a split. `groups` has the metadata group and then each shard that it knows, and gains the targets of splits that
+/// only their sources know. `first_shards` is the number of shards with which the cluster was founded.
 ///
 /// # Errors
 /// If rows are lost or cannot be read. Then the groups are of no use.
@@ -80,12 +81,13 @@ pub fn reconcile_splits(
         let source = group(groups, split.source)?.shard.serving()?;
         let target = group(groups, split.target)?.shard.serving()?;
 
-        // The metadata group's log may end with an abort that a deposed leader had proposed in vain. What a shard does
-        // only after the commit proves that, and cannot be undone.
+        // The metadata group's log may end with an abort that a deposed leader had proposed in vain. That is so if the
+        // target serves or the source deletes rows: both happen only after the split's commit, and cannot be undone.
         let was_handed_over = target.has_arrived() || source.has_begun_to_drop(split.target);
         let knows_abort =
             split.is_aborted() || source.has_undone(split.target) || target.is_retired();
         let was_aborted = knows_abort && !was_handed_over;
+        // A freeze is where the source stops serving the slots.
         let was_frozen =
             split.is_published() || source.has_left_to(split.target) || target.has_arrived();
 
@@ -174,7 +176,9 @@ fn forget_unknown_aborts(groups: &[RecoveredShard], last_target: u32) -> Result<
     Ok(())
 }
 
-/// Lets the source serve the slots again, and retires the target.
+/// Completes the abort of a split offline: the source serves the slots again, and the target never serves any.
+///
+/// If this is the last split, the recovered cluster deletes the copied rows. Those of earlier ones are deleted here.
 fn finish_abort(
     groups: &[RecoveredShard],
     split: &mut SplitRecord,
@@ -201,7 +205,10 @@ fn finish_abort(
     Ok(())
 }
 
-/// Takes the slots from the source, since the target serves them.
+/// Completes a split offline whose target serves the slots: the source stops serving them.
+///
+/// If this is the last split, the recovered cluster deletes the source's spare rows. Those of earlier ones are deleted
+/// here.
 fn finish_handover(
     groups: &[RecoveredShard],
     split: &mut SplitRecord,
@@ -274,8 +281,8 @@ fn fill_target(groups: &mut [RecoveredShard], split: &SplitRecord) -> Result<(),
         Ok(())
     })?;
 
-    // A frozen source went on with its other slots, so its time says nothing about these. The target's log ends before they
-    // were served again.
+    // `end_ns` is the time up to which a shard has what happened in its slots. A frozen source went on with its other
+    // slots, so its time alone says nothing about these. The target's log ends before they were served again.
     let end_ns = if source_slots.has_left_to(split.target) {
         source.end_ns.min(target.end_ns)
     } else {

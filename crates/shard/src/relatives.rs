@@ -99,7 +99,7 @@ pub(crate) fn last_of_chain(
         runs.push((id, record));
     }
 
-    // Of two runs that have closed at the same time, this takes the one that came of the other.
+    // Of two runs that have closed at the same time, this takes the one visited later, which is the successor.
     Ok(runs
         .into_iter()
         .max_by_key(|(_, record)| open_until_ns(record)))

@@ -169,7 +169,9 @@ impl ServedSlots {
         self.0.sequence_base
     }
 
-    /// Removes from a command the parts that concern other shards.
+    /// Removes from a command the parts that concern slots which this shard does not serve. Returns `Nothing` if the
+    /// command is for one entity of such a slot. Otherwise returns the former positions of the messages removed from a
+    /// delivery.
     pub(crate) fn admit(&self, command: &mut Command) -> Admission {
         let all = Admission::AllExcept(Vec::new());
         if self.serves_all() {
@@ -264,7 +266,7 @@ impl ServedSlots {
 
     /// Stops serving the slots that a split hands off. Returns whether anything changed.
     pub(crate) fn freeze(&mut self, hold: &HoldSlots) -> bool {
-        // A leader may not have heard of the abort yet, and nothing would end its freeze.
+        // A leader that has not heard of the split's abort may still propose its freeze, and nothing would end that.
         let is_new =
             |slots: &SlotsLeft| !self.has_left_to(slots.target) && !self.has_undone(slots.target);
         let Some(slots) = hold.slots.clone().filter(is_new) else {

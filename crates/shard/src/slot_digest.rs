@@ -71,7 +71,9 @@ impl SlotDigests {
 }
 
 impl Shard {
-    /// Begins a digest of these slots, in place of one of another generation. None if that of this generation has begun already.
+    /// Begins a digest of the rows in these slots, by which a split verifies its copy. It replaces a digest of another
+    /// generation. Returns the ticket with which the caller must scan for it and end it, or None if the digest of this
+    /// generation has begun already.
     ///
     /// # Errors
     /// If a slot's number is out of range.
@@ -100,7 +102,8 @@ impl Shard {
         Ok(Some(digests.last_ticket))
     }
 
-    /// Reads all rows of the digest's slots. Blocks, and returns early if the digest is not kept any more.
+    /// Adds the hashes of all existing rows in the digest's slots to the digest. Writes during the scan add their own
+    /// changes. Blocks, and returns early if the ticket's digest has been ended or replaced.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode. Then the digest never gets a value.
@@ -161,8 +164,8 @@ impl Shard {
         }
     }
 
-    /// Writes a batch that has each key once. The digest changes first, so a caller that sees the rows gets their digest.
-    /// The caller holds the write lock.
+    /// Writes a batch that has each key once, and updates the digest of a running split, if there is one. The digest
+    /// changes first, so a caller that sees the rows gets their digest. The caller holds the write lock.
     pub(crate) fn write_digested(&self, batch: StateBatch) -> Result<(), StorageError> {
         let current = lock(&self.slot_digests).current();
         let Some((ticket, rows)) = current else {
@@ -188,7 +191,8 @@ impl Shard {
 }
 
 impl DigestedRows {
-    /// What a batch that is about to be written adds to the sum. `prefix` is the length of the shard's number in keys.
+    /// What a batch that is about to be written adds to the digest, which is the wrapping sum of the hashes of its
+    /// rows. `prefix` is the length of the shard's number in keys.
     fn change_by(
         &self,
         store: &dyn StateView,

@@ -210,6 +210,7 @@ impl RocksLog {
     fn stored_bounds(&self, group: u32) -> Result<LogBounds, StorageError> {
         let mut purged = None;
         let mut purge_mark = None;
+        // The value is the last purged index, followed by the caller's description of that entry (its mark).
         if let Some(mut value) = self.value(group, PURGED)? {
             let too_short =
                 || StorageError::Corrupt(format!("the purge mark of group {group} is too short"));
@@ -269,6 +270,8 @@ fn add_to_batch(batch: &mut WriteBatch, op: &LogOp, before: &LogBounds) {
                     .map_or_else(|| end_of_entries(*group), |end| key(*group, ENTRY, end));
                 batch.delete_range(key(*group, ENTRY, first), end);
             }
+            // `mark` describes the entry at `upto`, and `position` how far the state had applied the log. Both are
+            // opaque here. The position has a key of its own, which earlier releases do not write.
             batch.put(
                 key(*group, PURGED, 0),
                 [&upto.to_be_bytes(), mark.as_ref()].concat(),

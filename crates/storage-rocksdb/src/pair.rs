@@ -169,8 +169,8 @@ impl Place {
         Ok(tail)
     }
 
-    /// Fails if a store is missing that must have existed. The log is created before the state, and both before the
-    /// pair file.
+    /// Fails if a store is missing that must have existed. `has_note` says whether there is a pair file. The log is
+    /// created before the state, and both before the pair file.
     fn check_stores_exist(&self, has_note: bool) -> Result<(), StorageError> {
         let exists = |directory: &Path| {
             let has_data = has_data(directory).map_err(|error| io_error_at(directory, &error))?;
@@ -251,6 +251,7 @@ impl Note {
         }
     }
 
+    /// Parses the pair file. `None` if a field is missing or malformed, or the checksum is wrong.
     fn parse(text: &str) -> Option<Self> {
         let value = |name: &str| {
             text.lines()

@@ -41,7 +41,8 @@ pub(crate) struct Tail {
     pub torn: Option<(PathBuf, usize)>,
 }
 
-/// Reads and verifies the write-ahead logs in a directory. It changes nothing.
+/// Reads and verifies the write-ahead logs in a directory. Returns their last sequence number, and where a torn last
+/// record begins, if there is one. It changes nothing.
 ///
 /// # Errors
 /// If one is damaged before its end or cannot be read, or if changes are missing between two records.
@@ -207,7 +208,8 @@ fn next(at: usize) -> usize {
     }
 }
 
-/// Reads a write-ahead log up to its first invalid or incomplete record.
+/// Reads a write-ahead log up to its first invalid or incomplete record. Returns where the intact records end and
+/// whether another record begins after the damage, and the first and last sequence numbers of the intact ones.
 fn extent(bytes: &[u8]) -> (Extent, Changes) {
     let mut changes = Changes::default();
     let mut whole = 0;

@@ -48,6 +48,7 @@ struct FileSizes {
     tables: u64,
 }
 
+/// Adds up the sizes of a database's files, in total and for its tables alone. Blob files are left out.
 fn file_sizes(directory: &Path) -> io::Result<FileSizes> {
     let mut sizes = FileSizes::default();
     for entry in std::fs::read_dir(directory)? {

@@ -188,6 +188,8 @@ impl RowCache {
     }
 
     /// Invalidates the rows that a batch changes. Until [`Self::end`], their parts cache nothing that is read from the store.
+    ///
+    /// A part is a lock stripe of the cache. The result has the rows to cache once the store has written the batch.
     fn begin(&self, batch: &StateBatch) -> PendingWrite {
         let mut pending = PendingWrite {
             parts: Vec::new(),
@@ -208,6 +210,7 @@ impl RowCache {
                     continue;
                 }
             };
+            // Rows that only scans read are never cached.
             if !(self.is_looked_up)(key) {
                 continue;
             }
@@ -271,6 +274,8 @@ impl RowCache {
 }
 
 impl StateView for RowCache {
+    /// Reads a row from the cache, or else from the store, and then caches the result, even if there is no such row.
+    /// Rows that only scans usually read bypass the cache.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         if !(self.is_looked_up)(key) {
             return self.store.get(key);

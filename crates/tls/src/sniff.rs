@@ -47,7 +47,8 @@ pub(crate) async fn refuse_tls<T: AsyncRead + AsyncWrite + Unpin>(
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// Rejects a plaintext client on a TLS port.
+/// Rejects a plaintext client on a TLS port: logs advice if `peer` is known, answers if the client speaks HTTP/1, and
+/// closes the connection. Returns the error for the caller.
 pub(crate) async fn refuse_plain<T>(
     stream: PrefixedStream<T>,
     peer: Option<SocketAddr>,

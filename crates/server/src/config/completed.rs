@@ -210,7 +210,7 @@ fn layers(
 
 /// The command-line arguments that give a setting this value.
 fn as_arguments(setting: &Setting, given: &SettingValue) -> Vec<OsString> {
-    // Logging reads this variable itself, and tolerates an invalid value, which it would not in the flag.
+    // Logging reads `MAINSTAY_LOG_FILTER` itself, and only warns if it is invalid. As a flag it would stop the start.
     let is_read_elsewhere =
         matches!(&given.origin, Origin::Variable(name) if name == variables::LOG_FILTER);
     if is_read_elsewhere {
@@ -351,6 +351,8 @@ impl EffectiveConfig {
                     .map(|value| value.to_string_lossy().into_owned())
                     .collect::<Vec<_>>()
             });
+            // This flag is repeated for each KEY=JSON pair of the dynamic configuration, and each pair is listed by
+            // itself.
             if setting.name == DYNAMIC {
                 settings.extend(values.into_iter().flatten().map(|pair| self.dynamic(&pair)));
                 continue;

@@ -80,6 +80,8 @@ fn line_of(text: &str, at: usize) -> usize {
 }
 
 /// Appends the values of `table` and of its nested tables to `entries`. `above` is the path of `table`.
+///
+/// `text` is the whole file, from which line numbers are computed. The caller fills in `Entry::below` afterwards.
 fn flatten(table: &DeTable<'_>, above: &[String], text: &str, entries: &mut Vec<Entry>) {
     for (key, value) in table {
         let path: Vec<String> = above

@@ -104,7 +104,8 @@ pub struct Layers {
 type Home<'a> = Option<&'a str>;
 
 impl Layers {
-    /// Adds the entries of the configuration file.
+    /// Validates and records the entries of the configuration file. Mistakes are collected in `self`. `home` replaces a
+    /// leading `~` in paths.
     pub fn add_file(&mut self, definitions: &Definitions, entries: Vec<Entry>, home: Home<'_>) {
         // TOML itself does not see that `http-port` and `port` in `[http]` are the same setting.
         let mut line_of_setting: BTreeMap<String, usize> = BTreeMap::new();
@@ -151,7 +152,8 @@ impl Layers {
         }
     }
 
-    /// Adds the variables, all of whose names begin with `MAINSTAY_`.
+    /// Validates and records the environment variables, all of whose names begin with `MAINSTAY_`. They override what
+    /// was added before. Mistakes are collected in `self`.
     pub fn add_variables(
         &mut self,
         definitions: &Definitions,
@@ -159,6 +161,7 @@ impl Layers {
         home: Home<'_>,
     ) {
         for (variable, value) in variables {
+            // This skips empty variables, `MAINSTAY_CONFIG`, and those that Kubernetes injects.
             if !variables::is_meant(variable, value) {
                 continue;
             }
@@ -284,6 +287,7 @@ impl Layers {
         let pair = format!("{key}={value}");
         match DynamicConfig::parse(std::slice::from_ref(&pair)) {
             Err(error) => self.wrong.push(remark(error.to_string())),
+            // The key is not one that can be set here. That is reported, but does not stop a start.
             Ok(config) if !config.ignored.is_empty() => {
                 let suggestion =
                     nearest_dynamic_key(key).map(|known| format!("{DYNAMIC_TABLE}.{known}"));
@@ -336,6 +340,9 @@ fn name_of(path: &[String]) -> String {
 
 /// Recognizes a setting that is in the wrong table, as any line that is appended to a file with tables is. Returns the
 /// setting, and a message that says where to move it.
+///
+/// `path` is the entry's tables and key. `first_table` is the file's first header, such as `[peer]`, or `None` if the
+/// entry is above all tables.
 fn misplaced<'a>(
     definitions: &'a Definitions,
     path: &[String],

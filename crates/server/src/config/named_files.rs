@@ -99,7 +99,8 @@ pub fn check_callers(callers: AuthFlags) -> Result<(), ConfigError> {
         .map_err(ConfigError::from)
 }
 
-/// Says for each file of a security setting that this process cannot read why it cannot.
+/// Lists why files of security settings cannot be checked here: this user may not read them, or this machine lacks
+/// their directory. Neither is a mistake, since the server may run as another user or on another machine.
 fn inaccessible_files(completed: &EffectiveConfig) -> Vec<String> {
     let definitions = Definitions::of(&completed.cli, Which::Start);
     let is_security_file = |name: &str| {

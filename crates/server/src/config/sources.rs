@@ -134,6 +134,7 @@ impl SettingsSource for Sources {
         if !has_changed && !is_requested {
             return Ok(false);
         }
+        // A failed read is remembered too, so that it is reported once and not at every check.
         self.last_read = content.clone();
         content?;
 
@@ -155,7 +156,8 @@ impl SettingsSource for Sources {
             change.log();
         }
 
-        // The other settings keep their old values, so that every later reload reports the pending restart again.
+        // Only the `LIVE` settings change without a restart. The others keep their old values here, so that every later
+        // reload reports the pending restart again.
         self.in_use.retain(|old| !LIVE.contains(&old.name.as_str()));
         self.in_use.extend(
             new.in_use

@@ -64,6 +64,7 @@ pub fn make<E: From<DataDirError> + Into<Cause>>(
 
     // Another process may have filled the directory before this one got the lock.
     examine(path)?;
+    // Of an earlier restore only a resumable state is kept. The log is always written anew.
     if is_resumable(path, &can_resume) {
         let _removed = fs::remove_dir_all(path.join("log"));
     } else {
@@ -71,6 +72,7 @@ pub fn make<E: From<DataDirError> + Into<Cause>>(
     }
 
     data_dir::resources::size_stores();
+    // A single-node server has no name, and is always node 1.
     let node_id = if shape.name.is_empty() {
         1
     } else {

@@ -340,6 +340,9 @@ pub struct LockTimes {
 }
 
 /// Locks a directory exclusively for as long as the returned file is open, and writes this process's id into that file.
+///
+/// Also returns the file's modification times before and after that write. By them the release record notices that
+/// another process has used the directory.
 pub fn lock(path: &Path) -> Result<(File, LockTimes), DataDirError> {
     let mut file = OpenOptions::new()
         .read(true)
@@ -555,7 +558,8 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
         founders,
     } = identity;
 
-    // The oldest format that can hold the identity is used, so that a downgrade stays possible.
+    // The oldest format that can hold the identity is used, so that a downgrade stays possible. A single-node server
+    // has no name.
     let format = match *level {
         level if level > features::FIRST => FORMAT,
         _ if name.is_empty() => FORMAT_SINGLE_NODE,

@@ -59,6 +59,8 @@ impl ReleaseFile {
             .and_then(|seconds| seconds.parse().ok())
             .filter(|_| is_unbroken);
 
+        // `held` means that an operator has postponed the upgrade. `inherited` means that the logs may end with entries
+        // which only another release has applied.
         let file = Self {
             directory: directory.to_path_buf(),
             identity,

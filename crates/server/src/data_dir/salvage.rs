@@ -64,7 +64,8 @@ fn replace_state(place: &Place, identity: &Identity, is_damaged: bool) -> Result
         |error: io::Error| StorageError::Io(format!("{}: {error}", place.state.display()));
 
     if is_damaged {
-        // Check for a lost end of the log now: the pair file, which reveals that, is removed below.
+        // Check for a lost end of the log now. The pair file, which records how far the log was synced, is removed
+        // below.
         place.check()?;
 
         ignore_missing(fs::remove_dir_all(&new)).map_err(io_error)?;
@@ -91,7 +92,8 @@ fn replace_state(place: &Place, identity: &Identity, is_damaged: bool) -> Result
     Ok(())
 }
 
-/// Copies what can be read of the state at `from` into a new state at `to`. Returns the groups that it quarantined.
+/// Copies what can be read of the state at `from` into a new state at `to`. Returns the Raft groups that it
+/// quarantined, whose replicas must be rebuilt from other nodes.
 fn copy_readable_groups(
     from: &Place,
     to: &Path,

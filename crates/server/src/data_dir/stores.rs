@@ -67,6 +67,7 @@ pub fn open(data: &DataDirectory, memory: u64) -> Result<OpenStores, DataDirErro
         });
     }
 
+    // The pair file ties the two stores together: it records their ids, and how far the log was synced.
     let place = place(data.path());
     if place.has_damaged_note() {
         tracing::warn!(path = %place.pair.display(), "the file is damaged, so nobody knows whether the log has lost its end; it is written anew");

@@ -96,6 +96,8 @@ fn listen(directory: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
+/// Accepts connections until `stop`, and serves each in a detached task. Those of other users than the server's and
+/// root are closed.
 async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receiver<bool>) {
     let accept = async {
         loop {

@@ -120,6 +120,8 @@ impl AuditLog {
             shared: shared.clone(),
         };
         let thread = mainstay_runtime_tokio::spawn_supervised_thread("audit log", move || {
+            // The writer signals on this channel that it has ended, so that closing the log can wait for the last
+            // lines.
             writer.run();
             let _ = close.send(());
         });
@@ -135,6 +137,8 @@ impl AuditLog {
 }
 
 impl AuditSink for AuditLog {
+    /// Queues an event for the writer's thread without blocking. If the queue has no room, the event is counted as
+    /// lost.
     fn record(&self, event: &AuditEvent<'_>) {
         if !self.level.takes(event) {
             return;
@@ -199,6 +203,7 @@ impl Writer {
                 self.receive()
             };
 
+            // Repeated denials are written as one summary line for each time window. At the end all summaries are due.
             let due = if is_open {
                 self.repeats.due(Instant::now())
             } else {
@@ -225,6 +230,7 @@ impl Writer {
 
         while let Some(entry) = next {
             self.shared.dequeued(entry.size());
+            // A repeat of a recent denial is only counted.
             if let Some(entry) = self.repeats.take(entry, Instant::now()) {
                 self.add(&entry);
             }

@@ -180,11 +180,13 @@ impl AuthFiles {
             };
         }
 
-        // Note each file's content before it is parsed, so that the next reload sees a change in between.
+        // Note each file's content before it is parsed, so that the next reload sees a change in between. The CA bundle
+        // for fetching the JWKS is added afterwards, since the rules may name its path.
         let mut seen = flags.contents(None);
         let (rules, jwt) = flags.rules()?;
         seen.ca = content(jwt.ca.as_ref());
 
+        // `locate` adds the flag, or the line of the rules, that an invalid setting came from.
         let login = Login::new(rules, &jwt).map_err(|invalid| flags.locate(invalid, &jwt))?;
         login.set_admin_keys(flags.admin_keys()?);
 

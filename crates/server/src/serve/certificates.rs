@@ -279,7 +279,8 @@ fn missing_host(ports: &Ports, name: &str, host: &str) -> Option<String> {
     })
 }
 
-/// Adds the warnings about certificates and keys to `reminders`, and sets the gauges.
+/// Checks the certificate and key files, and sets the expiry gauges. Returns the urgent warnings as problems, and the
+/// others as remarks, after the `reminders` about insecure settings.
 fn inspect(ports: &Ports, reminders: Vec<String>) -> Remarks {
     let now = TokioRuntime::wall_clock();
     let certificates = CertificateFile::read_all(&ports.files);

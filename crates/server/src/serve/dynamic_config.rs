@@ -141,6 +141,8 @@ impl DynamicConfig {
 
             match (known.set)(&mut config, key, value) {
                 Ok(()) => {}
+                // An earlier release ignored the newer keys, and its command lines must keep working. So an invalid
+                // value is an error only for the older keys.
                 Err(error) if known.since <= FLAG_SINCE => return Err(error),
                 Err(error) => config.invalid.push(error),
             }

@@ -22,6 +22,9 @@ use crate::output::tell;
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Starts the node as part of its cluster; founds the cluster with the others if there is none yet.
+///
+/// `address` is where clients reach this node, and `port` is the TLS mode of the peer port. The cluster that the node
+/// founds or joins is stored in the identity file.
 pub async fn start(
     settings: &ClusterSettings,
     address: String,

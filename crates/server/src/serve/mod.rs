@@ -199,6 +199,7 @@ async fn open_node(
         }
     };
 
+    // The start proves that the two stores belong together. Record that, so that a lost end of the log is detected.
     // From here on the node owns the stores, and closes them.
     opened.started(level);
     Ok(started)
@@ -331,6 +332,7 @@ impl Services {
     }
 }
 
+/// The frontend's configuration: the addresses that it reports to clients, authentication, and the live settings.
 fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
     let address = sockets.address;
 
@@ -380,7 +382,8 @@ fn open_data(settings: &Settings) -> Result<DataDirectory, DataDirError> {
     let Settings {
         shards, replicas, ..
     } = *settings;
-    // A new cluster begins with the newest level that its founders know.
+    // A single node begins at the newest feature level. A node of a cluster begins at the first, since a new cluster
+    // takes the newest level that its founders know.
     let level = if settings.cluster.is_none() {
         features::NEWEST
     } else {

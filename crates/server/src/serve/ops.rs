@@ -95,6 +95,7 @@ impl Ops {
             router: OnceLock::new(),
             stop,
         });
+        // This keeps the recorder for scrapes on the admin socket. `install` succeeds only once, so the cell is empty.
         let _first = INSTALLED.set((recorder.clone(), Arc::downgrade(&probes)));
 
         let served = TokioRuntime::spawn_joinable(
@@ -225,6 +226,8 @@ impl Host for Probes {
         checks.collect()
     }
 
+    /// Authorizes a scrape of the metrics by its `Authorization` header. Unless a flag or the cluster's access settings
+    /// require authentication, every scrape is admitted.
     fn admit<'a>(&'a self, headers: &'a HeaderMap) -> Admission<'a> {
         let is_enforced = self
             .node

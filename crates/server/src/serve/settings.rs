@@ -292,7 +292,7 @@ impl Settings {
         let peers = cluster.as_ref().map(|cluster| cluster.peer_listen);
         let reminders = policy.reminders(&client_ports, peers, flags.tls.peer_tls);
 
-        // One wrong address among others does not keep a node from its cluster.
+        // An invalid `--join` address is only a warning, since the others may still lead to the cluster.
         let warnings = addresses::unreachable_of(flags.join.iter().map(String::as_str));
 
         let advertised = cluster

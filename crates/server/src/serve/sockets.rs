@@ -66,6 +66,8 @@ impl Sockets {
         let unavailable = |error| not_bound(settings.listen, error);
         let socket = BoundSocket::bind(settings.listen).map_err(unavailable)?;
         let address = socket.local_address().map_err(ServeError::LocalAddress)?;
+        // A single node listens at once, and its clients wait in the accept queue. A node of a cluster refuses
+        // connections until it serves, so that its clients go to the other nodes.
         let grpc = match settings.cluster {
             Some(_) => GrpcPort::Bound(socket),
             None => GrpcPort::Listening(socket.listen().map_err(unavailable)?),

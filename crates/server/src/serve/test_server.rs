@@ -80,7 +80,8 @@ pub fn chaos(
         (None, None) => return Ok(Vec::new()),
     };
 
-    // After a restart the process would not know where it has suggested continue-as-new.
+    // After a restart the process would not know to which runs it has suggested continue-as-new, so that fault is left
+    // out.
     if is_stored {
         plan.kinds
             .retain(|kind| *kind != mainstay_chaos::Kind::Suggest);
@@ -223,11 +224,14 @@ pub fn run(global: &Global, flags: &StartTest) -> Result<(), ServeError> {
 
     let seed = flags.chaos.or(seed_from_environment()?);
     let test_run = variable(RUN_VARIABLE).map(PathBuf::from);
+    // The histories are in memory, so `is_stored` is false.
     let chaos = chaos(seed, test_run.as_deref(), false)?;
+    // `DefaultTimeout` gives an execution timeout to starts that have none.
     let interceptors = chaos.into_iter().chain([Arc::new(DefaultTimeout) as _]);
 
     TokioRuntime::new(default_worker_threads()).block_on(async {
         let stop = stop_signal(false).map_err(ServeError::Signals)?;
+        // Time skipping begins with one lock, unless the flag enables it.
         let server = TestServer::start(
             flags.port,
             &flags.server,

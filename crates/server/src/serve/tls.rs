@@ -247,7 +247,8 @@ impl Ports {
         Self::load(flags)
     }
 
-    /// The same as [`Self::open`], without the checks that depend on the clock.
+    /// Reads the certificate files, and decides the TLS mode of each port. Unlike [`Self::open`], it leaves out the
+    /// checks that depend on the clock.
     pub fn load(flags: &TlsFlags) -> Result<Self, TlsError> {
         let files = flags.files()?;
         let mut ports = Self {
@@ -276,6 +277,8 @@ impl Ports {
                 .map(Port::Tls)
                 .map_err(|reason| TlsError::Unusable { reason })
             };
+            // Only the gRPC and HTTP APIs can require a client certificate. The web interface (`pages`) accepts one,
+            // and the port of metrics and probes (`ops`) asks for none.
             ports.api = port(&clients, &[HTTP_2])?;
             ports.http = port(&clients, &[HTTP_2, HTTP_1])?;
             ports.pages = port(&optional, &[HTTP_2, HTTP_1])?;
@@ -383,6 +386,7 @@ impl ExposurePolicy {
     ) -> Vec<String> {
         let is_remote = |address: &SocketAddr| !address.ip().is_loopback();
         let exposes_clients = clients.iter().any(is_remote);
+        // `self.nodes` says whether nodes use TLS between them.
         let exposes_nodes = nodes.as_ref().is_some_and(is_remote) && !self.nodes;
 
         let mut reminders = Vec::new();

@@ -63,6 +63,8 @@ impl UiSettings {
         self
     }
 
+    /// Validates the flags of a web interface on `port`. Without `--ui-ip` it listens on the IP address of the gRPC
+    /// API.
     fn new(flags: &Ui, api: SocketAddr, port: u16) -> Result<Self, SettingsError> {
         let listen = match &flags.ui_ip {
             Some(host) => resolve(host, port)?,

@@ -115,6 +115,8 @@ pub struct WebLogin {
 }
 
 impl WebLogin {
+    /// Creates the login backend of the web interface that listens on `listen`. `encrypted` says whether browsers use
+    /// HTTPS, to this server or to a proxy in front of it.
     pub fn new(
         node: Node<TokioRuntime>,
         callers: AuthConfig,
@@ -225,6 +227,7 @@ impl AuthBackend for WebLogin {
         self.open_id.as_deref()
     }
 
+    /// Maps the claims of an OIDC login to a caller with roles. A user who gets no role is rejected.
     fn caller_from_claims(&self, claims: &Claims) -> Result<Caller, AuthError> {
         let caller = self.rules.caller_from_claims(claims)?;
 

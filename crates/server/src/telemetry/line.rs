@@ -53,6 +53,7 @@ impl Fields {
         }
     }
 
+    /// Formats the event as one line of JSON, including the newline. `ts` is the formatted time.
     fn json(&self, metadata: &Metadata<'_>, ts: &str) -> String {
         let level = metadata.level().as_str().to_ascii_lowercase();
         let [level_key, ts_key, message_key, logger_key, at_key] = KEYS;
@@ -82,6 +83,7 @@ impl Fields {
         line + "}\n"
     }
 
+    /// Formats the event as one line of text: the time `ts`, the level, the message, and the fields as `key=value`.
     fn text(&self, metadata: &Metadata<'_>, ts: &str, colour: bool) -> String {
         let level = *metadata.level();
         let mut line = format!("{ts} ");

@@ -168,6 +168,7 @@ pub fn start(settings: &LogSettings, node: Option<&str>) {
 
     // This fails only if logging is installed already.
     if tracing::subscriber::set_global_default(subscriber).is_ok() {
+        // This closure is how a reload of the settings changes the format and the filter.
         let _first = CHANGE.set(Box::new(move |settings| {
             *style.write().unwrap_or_else(PoisonError::into_inner) = self::style(settings.format);
             // This fails only if the subscriber has been dropped.
@@ -255,6 +256,8 @@ struct Lines {
 }
 
 impl<S: Subscriber> Layer<S> for Lines {
+    /// Writes an event to stderr, unless its call site logs too often. The next line of that site then has the number
+    /// of dropped ones in `repeated`.
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let now = SystemTime::now();
         let repeated = match self.repeats.ask(event.metadata().callsite(), now) {

@@ -231,6 +231,8 @@ impl OpenSpan {
 }
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Otlp {
+    /// Begins a span: gives it an id, finds its trace and parent, and decides whether it is sampled. That state stays
+    /// in the span's extensions until it closes.
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
         let Some(span) = context.span(id) else { return };
 

@@ -100,6 +100,8 @@ fn check_tasks(auditor: &mut Auditor<'_>) {
 
 /// Whether the record that a task row belongs to refers back to the row.
 fn is_task_awaited(shard: &Shard, row: &TaskRow) -> Result<bool, StorageError> {
+    // Task rows are also used for outbound calls, which the leader makes, and for the claims of a running activity
+    // attempt on its permit and its worker.
     if outbound::is_call(row) {
         let call = shard
             .read(|store| outbound::read(store, row))
@@ -299,6 +301,7 @@ fn check_lists(auditor: &mut Auditor<'_>) {
 fn check_index_sizes(auditor: &mut Auditor<'_>, expected: &ExpectedLists) {
     let shard = auditor.shard;
     let indexes = shard.keys().of_lists();
+    // The indexes are, in this order: the pointers by run id, the runs by workflow id, and the postings of values.
     let expected_counts = [expected.rows, expected.runs, expected.postings];
 
     for ((prefix, what), expected_count) in indexes.iter().zip(expected_counts) {
@@ -366,6 +369,8 @@ fn record_if_damaged(auditor: &mut Auditor<'_>, entity_of_row: impl FnOnce() -> 
 
 /// Checks one list row against its pointer, its postings and its run, and adds it to `expected`.
 /// Returns the text of the first problem.
+///
+/// The pointer leads from the run id to the row. A posting is an index entry for one of the row's values.
 fn problem_of_list_row(
     shard: &Shard,
     key: &[u8],

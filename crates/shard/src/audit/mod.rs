@@ -190,7 +190,8 @@ impl Shard {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Like [`Shard::rows`], but after a failure it resumes at the next slot.
+    /// Visits the rows of all entities like [`Shard::rows`], but after a failure it resumes at the next slot (hash
+    /// bucket of workflow ids). Returns the errors, and the slots in which they occurred.
     fn readable_rows(&self, visit: &mut dyn FnMut(EntityKey, Row, Bytes)) -> ReadFailures {
         let prefix = self.keys().entities();
         let mut failures = ReadFailures::default();

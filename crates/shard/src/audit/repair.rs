@@ -180,6 +180,7 @@ impl Shard {
             };
             listed::remove(&mut overlay, &row)?;
         }
+        // Schedules, batch jobs and standalone runs are not in the index by workflow id, so their lists are scanned.
         listed::remove_unindexed(&mut overlay, entity)?;
 
         let mut batch = overlay.into_batch();

@@ -562,8 +562,8 @@ impl RunAudit {
         Ok(())
     }
 
-    /// Checks that an activity has the rows that its record refers to: its input, its task, the
-    /// claims of its running attempt, and its timer.
+    /// Checks that an activity has the rows that its record refers to: its input, its task, the task rows
+    /// by which its running attempt claims a concurrency permit and a worker, and its timer.
     fn check_activity(
         &mut self,
         shard: &Shard,

@@ -60,7 +60,7 @@ fn put_settings(
     Ok(Ok(vec![Effect::AccessPut(Box::new(settings))]))
 }
 
-/// Creates or updates a key, and may delete ended keys to make room.
+/// Creates or updates an API key, and may delete revoked or expired keys to make room. The inner error is a refusal.
 fn put_key(
     overlay: &mut Overlay<'_>,
     mut key: KeyRecord,
@@ -181,7 +181,8 @@ fn end_of(key: &KeyRecord, now_ns: i64) -> Option<i64> {
     }
 }
 
-/// Checks that `key` can be stored beside `others`, and returns the ids of the ended keys to delete.
+/// Checks that `key` can be stored beside `others`, and returns the ids of the ended (revoked or expired) keys to
+/// delete.
 ///
 /// Those are the keys that ended more than [`KEPT_NS`] ago, and more recent ones as far as [`KEYS_MAX`] requires.
 fn make_room(others: &[KeyRecord], key: &KeyRecord, now_ns: i64) -> Result<Vec<String>, Error> {

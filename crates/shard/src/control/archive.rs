@@ -43,14 +43,15 @@ pub(crate) fn put(
     };
     overlay.put(key, new.encode_to_vec().into());
 
-    // No entry below the feature level of the lease has one.
+    // With a lease, the cluster works only for a limited time after it last found the archive open. Entries below the
+    // feature level of leases never have one.
     let begins_lease = new.has_lease() && !replaced.is_some_and(|old| old.has_lease());
     if !begins_lease {
         return Ok(Vec::new());
     }
 
-    // Every shard gets the new epoch, and by it a node that has missed this entry knows that it is behind. The effect of the
-    // lease comes first, since that of the epoch ends the hold of such a node.
+    // Raise the epoch of the fence record. Every shard gets it, and so a node that has missed this entry learns that it
+    // is behind, and waits. The lease's effect must come first, since the epoch's effect lets such a node go on.
     let fence = fence::raise_epoch(overlay)?;
     Ok(vec![Effect::ArchiveLeaseBegun(begun_ns), fence])
 }

@@ -39,8 +39,8 @@ fn change(cluster: &mut ClusterRecord, put: &PutMember) -> bool {
         .binary_search_by_key(&member.node_id, |stored| stored.node_id);
     let stored = position.ok().map(|index| &cluster.members[index]);
 
-    // An operator's command sets only the operator's flags, and any other command all but those. So a node that has not yet heard that it
-    // is drained or leaving does not undo that.
+    // An operator's command (`sets_wishes`) sets only the operator's flags, and any other command all but those. So a
+    // node that has not yet heard that it is drained or leaving does not undo that.
     if put.sets_wishes {
         let Some(stored) = stored else {
             return false;

@@ -32,6 +32,9 @@ fn session(permit: &Permit) -> (u64, u64) {
 }
 
 /// Whether a command would start an attempt with a permit that the queue's owner may no longer count. Such a command must be refused.
+///
+/// A permit admits one activity attempt under a queue's concurrency limit. It is valid only if it is of the same
+/// owner's session as the lowest permit that this shard has stored for the queue, and is not below that one.
 pub(crate) fn is_void(overlay: &Overlay<'_>, command: &Command) -> Result<bool, StorageError> {
     let Some(Op::StartActivityTask(start)) = &command.op else {
         return Ok(false);
@@ -56,6 +59,8 @@ pub(crate) fn is_void(overlay: &Overlay<'_>, command: &Command) -> Result<bool, 
 }
 
 /// Handles `FencePermits`: raises a queue's lowest valid permit, and replies with it and with the permits that running attempts hold.
+/// A permit admits one activity attempt under the queue's concurrency limit, and the queue's owner grants them in
+/// sessions.
 ///
 /// If the command is of an outdated session, the stored permit stays, and the caller sees that from the reply.
 pub(crate) fn raise_lowest(
@@ -70,7 +75,8 @@ pub(crate) fn raise_lowest(
         )));
     }
     if serving.is_retired() {
-        // The caller heard of this shard during a freeze. It asks the split's source again, which has the slots.
+        // The caller heard of this shard while the split's source had frozen the slots. It asks the source again, which
+        // kept them.
         return Ok(Err(Error::Unavailable(
             "the split that made the shard was aborted".into(),
         )));
@@ -92,6 +98,7 @@ pub(crate) fn raise_lowest(
         stored
     };
 
+    // `left` lists the slots that this shard has given away in splits. Their permits are not in `held`.
     let answer = FencedPermits {
         lowest: Some(lowest),
         held: held_permits(overlay, serving, namespace_id, &command.task_queue)?,

@@ -19,7 +19,8 @@ const WHAT: &str = "the shards' replicas";
 /// The most replicas of one shard.
 const NODES_MAX: usize = 16;
 
-/// Records a decision, or the report that the last one is carried out. Returns no effect if it is outdated or invalid, or a split forbids it.
+/// Records a decision on which members are to have a shard's replicas, or the report (`placed`) that the last decision
+/// is carried out. Returns no effect if it is outdated or invalid, or a split forbids it.
 pub(crate) fn put(
     overlay: &mut Overlay<'_>,
     put: &PutReplicas,

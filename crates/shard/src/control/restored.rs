@@ -51,11 +51,13 @@ pub fn settled(key: &[u8], value: Bytes) -> Result<Option<Bytes>, StorageError> 
     }
 }
 
-/// Converts a row that belongs to an entity. Only the records of schedules and runs change.
+/// Converts an entity's row from a backup for the restored cluster. Only the records of schedules and runs change.
 fn settled_entity_row(row: &Row, value: Bytes) -> Result<Bytes, StorageError> {
     match row.table {
         Table::Schedule if row.is_schedule() => {
             let mut record: ScheduleRecord = decode("a schedule", &value)?;
+            // Conflict tokens are counters. Without a jump, one that was given out after the backup could match another
+            // state.
             record.conflict_token = record.conflict_token.saturating_add(JUMP);
             Ok(record.encode_to_vec().into())
         }
@@ -127,7 +129,8 @@ pub fn last_loss_ns(record: &RestoredRecord) -> i64 {
     }
 }
 
-/// Handles `ReleaseCluster`, which lets a held cluster work. Returns no effect if the cluster was never restored, or is already released.
+/// Handles `ReleaseCluster`. A restored cluster is held, so that an operator can inspect it, until this lets it work.
+/// Returns no effect if the cluster was never restored, or is already released.
 pub(crate) fn release(
     overlay: &mut Overlay<'_>,
     now_ns: i64,
@@ -174,7 +177,8 @@ impl Shard {
         Ok((self.keys().restored(), record.encode_to_vec().into()))
     }
 
-    /// Converts the rows of a group in place, as [`settled`] does, without reading closed runs. It can be repeated.
+    /// Converts a group's rows in place for a cluster that was restored from a backup, as [`settled`] does, without
+    /// reading closed runs. `is_lossless` says that the backup lacks nothing of the old cluster. It can be repeated.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -205,7 +209,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Converts the record in `table` of each entity that a namespace lists in `space`, one page of the list at a time.
+    /// Converts, for a restored cluster, the record in `table` of each entity that a namespace lists in `space`. It
+    /// reads one page of the list at a time.
     fn settle_listed(
         &self,
         namespace_id: &str,
@@ -242,7 +247,8 @@ impl Shard {
         }
     }
 
-    /// Converts the rows with these keys in place, in batches of limited size. Keys without a row are skipped.
+    /// Converts the rows with these keys for a restored cluster, in place and in batches of limited size. Keys without
+    /// a row are skipped, and rows that the new cluster must not have are deleted.
     fn settle_rows(&self, mut keys: Vec<Vec<u8>>) -> Result<(), StorageError> {
         // Neighbouring keys share a block of the store, so reading them in order is faster.
         keys.sort_unstable();

@@ -61,6 +61,7 @@ fn begin_or_advance(record: &mut SplitsRecord, put: &PutSplit) -> bool {
     let Some(split) = put.split.clone() else {
         return false;
     };
+    // The first split records how many shards the cluster was founded with.
     if record.splits.is_empty() {
         record.shards = put.shards;
     }
@@ -106,7 +107,8 @@ fn begin_or_advance(record: &mut SplitsRecord, put: &PutSplit) -> bool {
     true
 }
 
-/// Commits a split: from now on it can only go forward. This comes before the target serves, since it then acts on the copy.
+/// Commits a split, so that it can no longer be aborted, and records the digest of the verified copy. This must happen
+/// before the target shard serves the slots, since from then on it changes the copied rows.
 pub(crate) fn commit(
     overlay: &mut Overlay<'_>,
     commit: &CommitSplit,
@@ -209,7 +211,8 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Builds the table of a cluster that was founded with `shards` shards, and has had these splits since.
+    /// Builds the table from slots to shards for a cluster that was founded with `shards` shards, and has had these
+    /// splits since. A split counts once it is published, which is when its target serves the slots.
     #[must_use]
     pub fn of(shards: u32, record: &SplitsRecord) -> Self {
         debug_assert!(

@@ -107,7 +107,9 @@ impl Shard {
         self.discards_in(self.store())
     }
 
-    /// Records an entry as an unconfirmed discard, in place of applying it. `reason` is None if it was not tried.
+    /// Records an entry as discarded, in place of applying it. The discard is unconfirmed until the leader logs that it
+    /// has discarded the entry too. `reason` is why it failed, or None if it is known to be discarded and was not
+    /// tried.
     ///
     /// The rows that this writes do not depend on why or where the entry failed, so they are equal on all replicas that
     /// discard it.
@@ -125,6 +127,7 @@ impl Shard {
             )));
         }
 
+        // An older feature level has no discards, and a strict shard wants none. There the failure is an error.
         if !pass.has_fault_isolation() || (self.is_strict && reason.is_some()) {
             return Err(corrupt(
                 "an entry of the log",
@@ -170,7 +173,9 @@ impl Shard {
         })
     }
 
-    /// Finds the entities to blame for a failed entry, by trying each one's part alone on a copy of the pass.
+    /// Finds the entities to blame for a failed entry among those that it names, by trying each one's part of the
+    /// command alone on a copy of the pass. The culprits are later set aside, so that their timers, messages and tasks
+    /// wait.
     fn culprits(
         &self,
         pass: &Pass<'_>,
@@ -196,8 +201,8 @@ impl Shard {
         }
 
         if culprits.is_empty() {
-            // The entry names one entity, or its parts fail only together. Then one after the other is set aside, until the rest
-            // goes on.
+            // The entry names one entity, or its parts fail only together. Blame the first: if the rest fails again,
+            // the next one is blamed then.
             culprits.extend(named.first().cloned());
         }
         Ok(culprits)
@@ -243,7 +248,8 @@ pub(crate) fn guard(
     }
 }
 
-/// Applies the leader's verdict: confirms the discards that it lists, and sets its culprits aside.
+/// Applies the leader's verdict on failed entries: confirms the discards that it lists, and sets the entities that it
+/// blames aside, so that their timers, messages and tasks wait.
 ///
 /// # Errors
 /// If this replica has discarded other entries than the leader.

@@ -30,9 +30,11 @@ pub(super) fn is_held(overlay: &Overlay<'_>, namespace_id: &str) -> Result<bool,
     Ok(record.is_some_and(|record| record.is_held() && record.state() != Deleted))
 }
 
-/// Refuses a command for an entity of a held namespace, unless a hold allows it. Call this before the command is applied.
+/// Refuses a command for an entity of a namespace that is held (frozen for a migration), unless the command is allowed
+/// during a hold or has `force`. Call this before the command is applied.
 ///
-/// It may change the command: it drops reserved polls, and corrects a namespace record that has an outdated migration state.
+/// It may change the command: it drops the waiting polls that would get the command's new tasks, and corrects a
+/// namespace record that has an outdated migration state.
 pub(super) fn admit(
     overlay: &Overlay<'_>,
     command: &mut Command,

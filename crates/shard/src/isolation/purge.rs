@@ -34,7 +34,9 @@ pub fn takes_force(command: &Command) -> bool {
     )
 }
 
-/// Does the shard's part of a command with `force`. Returns false if the command's target had no rows.
+/// Does the shard's part of a termination or deletion with `force`, which is how such a command is retried after it has
+/// failed to apply. The engine then does not read the entity's pending items, so they are removed here. Returns false
+/// if the command's target had no rows.
 ///
 /// Below the feature level `NARROW_FORCE` this may remove more than the command names.
 pub(super) fn by_force(
@@ -64,6 +66,7 @@ pub(super) fn by_force(
         Some(Op::DeleteNexusOperation(request)) if is_narrow => {
             remove_standalone_run(overlay, entity, &request.run_id, effects)
         }
+        // What remains at this level is the deletion of a schedule or a batch job.
         _ if is_narrow => remove_schedule_or_batch(overlay, entity, effects),
         _ => remove_entity(overlay, entity, effects),
     }
@@ -238,7 +241,9 @@ fn remove_schedule_or_batch(
             timer_row::Kind::Schedule | timer_row::Kind::Batch
         )
     };
+    // The first predicate selects tasks, and none is removed.
     remove_work(overlay, entity, &|_| false, &removes_timer, effects)?;
+    // This removes its visibility record. Those of workflows are in other lists, and stay.
     listed::remove_unindexed(overlay, entity)?;
     Ok(had_rows)
 }

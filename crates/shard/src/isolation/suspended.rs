@@ -132,6 +132,10 @@ fn is_suspended(
 
 /// Decides what may run of a command. Takes the parts of suspended entities out of it and returns their former positions, or
 /// refuses the whole command with the inner error.
+///
+/// An entity is suspended while its namespace is held for a migration, while the leader has not confirmed the discard
+/// of a failed entry that names it, or while it is set aside as the cause of such a failure. A background command is
+/// one that the server proposes by itself, such as the firing of timers.
 pub(crate) fn admit(
     pass: &mut Pass<'_>,
     command: &mut Command,
@@ -143,6 +147,7 @@ pub(crate) fn admit(
         return Ok(Err(refusal));
     }
 
+    // The rows that mark workflows as set aside must not be deleted while a split verifies its copy of them.
     if let Some(Op::RemoveNamespace(removed)) = &command.op
         && pass.level >= features::VERIFIED_SPLITS
         && split_holds_marks(pass, &removed.namespace_id)?
@@ -235,8 +240,9 @@ fn polled_task(command: &Command) -> Option<TaskRow> {
     })
 }
 
-/// Does the shard's part of a command that the engine has accepted: carries out `force`, and ends the entity's being set
-/// aside if the command resumes, terminates or deletes it. The inner error replaces the engine's reply.
+/// Does the shard's part of a command that the engine has accepted. With `force` it removes the entity's rows or work
+/// by their keys. If the entity was set aside after a failed entry, a command that resumes, terminates or deletes it
+/// removes that mark. The inner error replaces the engine's reply.
 pub(crate) fn finish(
     overlay: &mut Overlay<'_>,
     command: &Command,

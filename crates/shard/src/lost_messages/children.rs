@@ -47,13 +47,15 @@ impl ChainState {
 }
 
 impl Search<'_> {
-    /// Compares what a run knows of a child with the child.
+    /// Compares a parent's record of a child with the child itself, and reports a message between them that was lost:
+    /// the start, the parent close policy, the permission to begin, or the child's end.
     pub(super) fn compare_child(
         &mut self,
         parent: &ScannedRun<'_>,
         child: &ChildRecord,
     ) -> Result<(), StorageError> {
         let is_parent_open = parent.record.close_ns == 0;
+        // The record has no run id until the child's start is answered.
         if is_parent_open && child.run_id.is_empty() {
             return self.check_start(parent, child);
         }
@@ -131,7 +133,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Checks that a child whose run `last` is open has got the message that it is due: its parent's close policy, or else its release.
+    /// Checks that a child whose run `last` is open has got the message that it is due: its parent's close policy, or
+    /// else its release, which says that the parent has recorded the start and the first workflow task may run.
     fn compare_open_child(
         &mut self,
         parent: &ScannedRun<'_>,
@@ -165,7 +168,8 @@ impl Search<'_> {
         self.suspect_release(&parent.home, child_home, last, sent_task_id)
     }
 
-    /// Suspects a lost `CloseChild`, if the parent closed in this cluster and the child shows no sign of its parent close policy.
+    /// Suspects a lost `CloseChild`, if the parent closed in this cluster and the child shows no sign of its parent
+    /// close policy. A suspicion is reported unless a message in an outbox or a lagging replica explains it.
     fn suspect_close(
         &mut self,
         parent: &ScannedRun<'_>,
@@ -183,7 +187,8 @@ impl Search<'_> {
             return Ok(());
         }
 
-        // The answer to a withdrawn start sends a message, too, and writes no event.
+        // The task id of the parent's last event shows when the message was sent. But if the start was not recorded,
+        // its late answer may have sent the message, and that writes no event.
         let sent_task_id = if child.run_id.is_empty() {
             None
         } else {
@@ -269,14 +274,15 @@ impl Search<'_> {
         })
     }
 
-    /// Finds a child that waits for a parent which has no row of it, mostly because the parent's
-    /// retention has ended. The others are found from their parent's side.
+    /// Finds a child that still waits for its release (the permission to begin) from a parent which has no
+    /// row of it, mostly because the parent's retention has ended. The others are found from their parent's side.
     pub(super) fn compare_parent(&mut self, child: &ScannedRun<'_>) -> Result<(), StorageError> {
         if !child.record.awaits_parent || child.record.close_ns != 0 {
             return Ok(());
         }
 
-        // After a quorum loss, an orphan waits until its parent asks for it again.
+        // An orphan is a child whose parent forgot it in a quorum loss. It rightly waits until the parent starts it
+        // again.
         let details = child.home.details(child.id)?;
         if details.is_orphan {
             return Ok(());
@@ -297,8 +303,8 @@ impl Search<'_> {
         self.suspect_release(&parent_home, &child.home, child.id, None)
     }
 
-    /// Checks a child that an imported run has recorded as terminated. That is what it records if
-    /// its inquiry after the child is answered with nothing but "done".
+    /// Reports a child that an imported run has recorded as terminated, although it was not. Such a run asks
+    /// after its children, and takes an inquiry that is acknowledged without an answer to mean that the child is gone.
     pub(super) fn compare_terminated_child(
         &mut self,
         parent: &ScannedRun<'_>,

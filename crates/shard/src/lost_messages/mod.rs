@@ -127,7 +127,8 @@ pub struct Undecided {
 }
 
 /// Compares the entities of all shards with each other, and passes each lost message to `report`.
-/// `progress` gets the number of rows that were read. Blocks.
+/// `progress` gets the number of rows that were read. Returns the counts of cases that these replicas
+/// cannot decide. Blocks.
 ///
 /// # Errors
 /// If a store fails or holds bytes that do not decode.
@@ -383,6 +384,7 @@ impl<'a> Search<'a> {
             return Ok(false);
         }
 
+        // The receiver's low-water mark for a slot passes a message only after its sender has seen it acknowledged.
         let mark = receiver
             .shard
             .read(|rows| rows.low_water_mark(sender.slot()))

@@ -202,7 +202,8 @@ impl SummaryBuilder {
             return;
         };
 
-        // A copied signal would count twice, and hide the loss of an equal one.
+        // A reset or an import has copied the events before this one. A copied signal would count twice, and hide the
+        // loss of an equal one.
         if ends_copied_events(&attributes) {
             run.signals.clear();
         }

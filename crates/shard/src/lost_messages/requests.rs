@@ -111,7 +111,8 @@ impl SentRequests {
                 self.acknowledge(fields.initiated_event_id, &event);
             }
             Attributes::ChildWorkflowExecutionTerminatedEventAttributes(fields) => {
-                // A fork ends the children that it leaves behind, in the entry that makes it.
+                // Only terminations after a reset or an import are checked. Those in the same log entry are left out:
+                // there a fork records the children that it leaves behind as terminated.
                 let entry = last_sequence_of_entry(event.task_id);
                 let is_later = |task_id| last_sequence_of_entry(task_id) != entry;
                 if self.copied_task_id.is_some_and(is_later) {
@@ -157,7 +158,8 @@ impl SentRequests {
 }
 
 impl Search<'_> {
-    /// Compares what a run has sent with its receivers.
+    /// Checks that the signals and cancel requests which a run's history calls delivered have reached their receivers.
+    /// Also checks the children that an imported run has recorded as terminated.
     pub(super) fn compare_requests(
         &mut self,
         sender: &ScannedRun<'_>,
@@ -202,6 +204,8 @@ impl Search<'_> {
 
         let mut lost = Vec::new();
         let mut equal_signals: BTreeMap<u64, Vec<Traceable<'_>>> = BTreeMap::new();
+        // A request is traceable if the receiver's retained runs would show it, had it arrived. Equal signals cannot be
+        // told apart, so they are grouped and counted.
         for request in requests {
             let traceable = match request.receiver.run_id.parse() {
                 Ok(run) => trace_in_run(home, run, request)?,
@@ -240,7 +244,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Picks as many of several equal signals as have certainly not arrived.
+    /// Picks as many of several equal signals as have certainly not arrived. `arrived` is how many of them the receiver
+    /// has, and is less than their number.
     fn lost_signals<'r>(
         &mut self,
         sender: &ScannedRun<'_>,
@@ -343,7 +348,8 @@ fn trace_in_run<'a>(
     }))
 }
 
-/// Like [`trace_in_run`], for a request that names no run. A retained run must have been open all the time in which it may have arrived.
+/// Decides whether the absence of a request that names no run would prove its loss, and returns `None` if not. A
+/// retained run must have been open all the time in which the request may have arrived.
 fn trace_in_workflow<'a>(
     sender: &ScannedRun<'_>,
     home: &Home<'_>,

@@ -111,6 +111,9 @@ impl WriteBackCache {
     }
 
     /// Writes the frozen rows of all parts to the store as one batch, and drops them. After an error they stay frozen.
+    ///
+    /// Frozen rows are the dirty rows that a write-back has taken; they stay readable until the store has them. A part
+    /// has the dirty rows that share one lock.
     fn write_frozen(&self, writer: &MutexGuard<'_, ()>) -> Result<(), StorageError> {
         let frozen: Vec<_> = self
             .dirty
@@ -129,7 +132,8 @@ impl WriteBackCache {
             let key = key.bytes();
             match &row.value {
                 Some(value) => batch.put(key, value.clone()),
-                // The store is asked, since a put may also have replaced a row. In doubt the tombstone is written.
+                // A row that was put and deleted here needs no tombstone, unless the put replaced a stored row. If that
+                // read fails, the tombstone is written.
                 None if row.may_be_new && stored.get(key) == Ok(None) => {
                     sometimes!("write-back: row deleted before it was stored");
                 }
@@ -241,8 +245,12 @@ impl StateView for WriteBackCache {
 }
 
 impl StateStore for WriteBackCache {
+    /// Keeps a batch in memory until the next write-back, or else writes it through to the store. If the cache is full,
+    /// the caller writes it back first.
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        // A batch is cached only if one lock makes it atomic. One that is larger than the cache would only be held in memory once more.
+        // A part has the dirty rows that share one lock. A batch is cached only if it is within one part, whose lock
+        // makes it atomic, and deletes no range. One that is larger than the cache would only be held in memory once
+        // more.
         let part_for_batch = part_of(&batch).filter(|_| batch.size() < self.dirty.limit as u64);
         let Some(at) = part_for_batch else {
             // Earlier writes must reach the store before this one.

@@ -125,7 +125,8 @@ async fn is_same_namespace(source: &Place, target: &Place) -> bool {
     }
 }
 
-/// Turns the flags into a request. A fork beside its source needs a new id and the operator's consent.
+/// Turns the flags into a request. A fork in its source's namespace runs on the same workers and repeats the source's
+/// side effects, so it needs a new id and `--repeat-effects`.
 fn request(flags: &ForkFlags, is_same_namespace: bool) -> Result<Request, ForkError> {
     let workflow_id = flags
         .new_id

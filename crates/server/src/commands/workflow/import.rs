@@ -84,6 +84,8 @@ pub fn run(flags: &ImportFlags) -> Result<(), ImportError> {
         ..
     } = file;
 
+    // A file that ends with the commands of a workflow task may have been cut among them. `--redo-last-task` drops that
+    // task's completion (the event id `completed`) and all that follows, so that a worker runs the task again.
     // Without the flag there is no warning: the whole history of nearly every waiting workflow ends this way.
     let count = events.len();
     let redone = last_task::unconfirmed(&events).filter(|_| flags.redo_last_task);
@@ -206,7 +208,8 @@ fn warn_of_unknown(unknown: &UnknownNames) {
     }
 }
 
-/// Brings the first event of an older server's history up to date. Returns the workflow id.
+/// Brings the first event of an older server's history up to date. Returns the id of the workflow to import:
+/// `given_id` (from `--workflow-id`), or else the history's own.
 fn complete_start(
     file: &mut HistoryFile,
     given_id: Option<&str>,

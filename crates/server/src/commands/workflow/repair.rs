@@ -92,7 +92,8 @@ fn show_plan(flags: &RepairFlags) -> Result<usize, RepairError> {
     Ok(planned)
 }
 
-/// Sends the accepted repairs one by one. A workflow that is not found does not stop the others.
+/// Sends the repairs of the file one by one, except those with a risk that the flags have not accepted. A workflow that
+/// is not found does not stop the others, but fails the command at the end.
 async fn repair(flags: &RepairFlags, target: &Target) -> Result<(), RepairError> {
     let mut admin = target.admin().await?;
     let mut repaired = 0;

@@ -57,8 +57,9 @@ async fn resume(target: &Target, namespace: &str, workflow_id: &str) -> Result<(
     Ok(())
 }
 
-/// Tries once to resume each workflow that is set aside. The cluster's status names only the first few of each shard,
-/// so it is read again until it names no new one.
+/// Tries once to resume each workflow that is set aside: its timers, messages and tasks wait, because one of its log
+/// entries failed to apply. The cluster's status names only the first few of each shard, so it is read again until it
+/// names no new one.
 async fn resume_all(target: &Target) -> Result<(), ResumeError> {
     let mut tried = BTreeSet::new();
     let mut errors = Vec::new();

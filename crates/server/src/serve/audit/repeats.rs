@@ -42,6 +42,7 @@ impl Repeats {
             return None;
         }
 
+        // Memory is bounded. A denial that is not remembered is written each time it occurs.
         if self.0.len() < KINDS_MAX && entry.size() <= ENTRY_BYTES_MAX {
             self.0.insert(
                 key,

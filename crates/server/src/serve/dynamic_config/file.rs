@@ -89,6 +89,7 @@ impl DynamicFile {
             }
         }
 
+        // Some settings have two names. If the file uses both, the later line wins.
         reader.file.drop_replaced();
         if reader.mistakes.is_empty() {
             Ok(reader.file)
@@ -350,6 +351,8 @@ impl Reader {
                         "{shown} takes value and constraints, not {}; check spelling and indentation",
                         field_name.escape_debug()
                     );
+                    // An earlier release ignored the newer keys, and its files must stay valid. For those keys the
+                    // field becomes an unknown constraint, so the value is reported and not obeyed.
                     if key_of(key).is_some_and(|key| key.since <= FILE_SINCE) {
                         return Err(mistake(name, what));
                     }
@@ -426,6 +429,7 @@ impl Value {
 
         self.judge_text(known.name).or_else(|error| {
             let what = printable(&error.to_string());
+            // An earlier release ignored the newer keys, and its files must stay valid.
             if known.since > FILE_SINCE {
                 Ok(Verdict::NotObeyed(what))
             } else {
@@ -437,8 +441,10 @@ impl Value {
         })
     }
 
-    /// Validates the text as a value of `key`, by parsing it as the flag would.
+    /// Validates this item of the file as a value of `key`, by parsing it as `--dynamic-config-value` would. Returns
+    /// whether it is obeyed fully or in part.
     fn judge_text(&self, key: &'static str) -> Result<Verdict, ValueError> {
+        // There is no text if the value is missing, too long, or a list or map that the key does not take.
         let text = self.text.as_ref().ok_or_else(|| {
             if takes_list(key) {
                 ValueError::NeedsList {
@@ -450,6 +456,7 @@ impl Value {
             }
         })?;
 
+        // For newer keys `parse` puts the error into `invalid` instead of failing.
         let mut config = DynamicConfig::parse(&[format!("{key}={text}")])?;
         if let Some(error) = config.invalid.pop() {
             return Err(error);

@@ -74,6 +74,8 @@ pub(super) fn judge(key: &str, value: Option<&str>) -> Verdict {
         };
     }
 
+    // `decisions.txt` gives a kind and a text for Temporal's keys. The text of a `fixed` switch is its value here, and
+    // that of the other kinds is the reason.
     Verdict::NotObeyed(match decision(key) {
         Some(("harmless", _)) => return Verdict::Meaningless,
         Some(("fixed", fixed))

@@ -52,6 +52,7 @@ struct Collection {
 
 impl Collection {
     /// Turns the children into a list, or into a map whose merges are resolved. `end_line` is where the collection ends.
+    /// `merges_left` is how many more keys the merge keys (`<<`) of the whole file may copy.
     fn close(
         self,
         is_list: bool,
