@@ -112,7 +112,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream<T> {
         Poll::Ready(Ok(()))
     }
 
-    /// The first read of a plaintext connection, which rejects TLS.
+    /// Performs the first read of a plaintext connection, and rejects the connection if it begins with a TLS handshake.
     fn poll_first_read(
         &mut self,
         context: &mut Context<'_>,
@@ -134,6 +134,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream<T> {
         }
 
         // The caller must not see the bytes of a TLS handshake. The client gets an alert, and the read fails.
+        // `Opening` drives a rejection as it drives a handshake.
         buffer.set_filled(filled_before);
         self.0 = State::Opening(Box::pin(async move { Err(refuse_tls(stream, from).await) }));
         self.poll_open(context)
@@ -158,8 +159,11 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncRead for Stream<T>
         ready!(self.poll_open(context))?;
         match &mut self.0 {
             State::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            // Sniffing means looking at the first bytes to tell TLS from plaintext.
             State::Unsniffed(..) => self.poll_first_read(context, buffer),
+            // This is plaintext too. The stream first replays the bytes that sniffing has consumed.
             State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_read(context, buffer),
+            // This is TLS. A client that presented a certificate is cut off once that is revoked.
             State::Open(stream, identity) => {
                 // Register before checking, so that a revocation in between is not missed.
                 if let Some(identity) = identity {

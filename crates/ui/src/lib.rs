@@ -108,6 +108,7 @@ pub fn router(server: Arc<dyn Server>, config: Config) -> Router {
         },
     });
 
+    // A document is a history file or a test report, which is shown without a cluster.
     let routes = if ui.config.document.is_some() {
         pages::document_routes()
     } else {

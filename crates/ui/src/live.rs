@@ -50,6 +50,9 @@ pub fn stream_url(path: &str, seen: Fingerprint) -> String {
 
 /// Responds with a stream that polls the page's fingerprint and sends `change` whenever it differs from the last one.
 /// The stream ends when the browser disconnects, the user's session ends, or [`STREAM_LIFETIME`] has passed.
+///
+/// A fingerprint is a hash of a page's data. `seen` has the one that the page was rendered with. If `poll` yields
+/// `None`, that is no change.
 pub fn changes<F>(seen: &StreamQuery, mut poll: impl FnMut() -> F + Send + 'static) -> Response
 where
     F: Future<Output = Fingerprint> + Send,

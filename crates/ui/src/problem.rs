@@ -185,6 +185,7 @@ impl Problem {
 }
 
 impl From<Status> for Problem {
+    /// Maps the error of an API call to an HTTP status, a title and advice for the user.
     fn from(status: Status) -> Self {
         let (http_status, title, advice) = match status.code() {
             Code::NotFound => (
@@ -275,6 +276,7 @@ pub async fn as_page(
 
     let response = next.run(request).await;
 
+    // Every page that `Shell` renders has this header, so a client error without it is a rejection by axum.
     let is_bare_rejection =
         response.status().is_client_error() && !response.headers().contains_key("x-mainstay-page");
     let problem = response.extensions().get::<Problem>().cloned().or_else(|| {

@@ -108,6 +108,7 @@ pub struct Timeline {
 impl Timeline {
     /// Builds the timeline of events in ascending order. `until` is when the run closed, or now.
     pub fn of(events: &[Event], pending: &[PendingActivityInfo], until: i64) -> Self {
+        // These three rows are shared by many events. Each activity, timer, child and operation gets its own in `rows`.
         let mut tasks = Row {
             kind: "task",
             label: "Workflow tasks".into(),
@@ -255,7 +256,11 @@ fn add_mark(row: &mut Row, event: &Event) {
     });
 }
 
-/// Applies an event to the row of its activity, timer, child or Nexus operation. `rows` is keyed by [`Event::group`].
+/// Applies an event to the row of its activity, timer, child or Nexus operation. `rows` is keyed by [`Event::group`],
+/// the id of the event that began it.
+///
+/// A row is a series of spans, one for each phase. `next_phase` ends the open span, as a failure or not, and may begin
+/// another. A mark is a single moment on the row.
 fn apply_event(rows: &mut BTreeMap<i64, Row>, event: &Event) {
     let new_row = |kind, label, phase| {
         let spans = vec![Span {

@@ -48,6 +48,7 @@ impl User {
         let Some(auth) = ui.api.auth() else {
             return Ok(None);
         };
+        // `logged_in` says that the session is in a cookie. With a token or a certificate it is made for each request.
         let new_user = |caller, session, logged_in| Self {
             caller: Arc::new(caller),
             session,

@@ -123,6 +123,7 @@ impl Condition {
                 negated,
                 prefix,
             } => Some(starts_with(&comparable(row, attribute), prefix)? != *negated),
+            // This tests whether a KeywordList contains any of the values. A missing list is false, not unknown.
             Self::Holds {
                 attribute,
                 negated,
@@ -134,6 +135,7 @@ impl Condition {
                 };
                 Some(is_held != *negated)
             }
+            // This tests whether a Text contains any of the phrases. A missing text is false, not unknown.
             Self::Mentions {
                 attribute,
                 negated,
@@ -146,6 +148,7 @@ impl Condition {
                 Some(is_mentioned != *negated)
             }
             Self::Not(inner) => inner.test(row).map(|answer| !answer),
+            // The flag is the answer that settles the whole: one false part for AND, one true part for OR.
             Self::And(parts) => all(parts.iter().map(|part| part.test(row)), false),
             Self::Or(parts) => all(parts.iter().map(|part| part.test(row)), true),
         }

@@ -256,7 +256,8 @@ impl<'a> Converter<'a> {
         })
     }
 
-    /// Converts `subject IS [NOT] NULL`, and refuses every other form of IS.
+    /// Converts `subject IS [NOT] NULL`, and refuses every other form of IS. `subject` is a column's name, or else the
+    /// kind of expression that stands in its place.
     fn null_test(
         &mut self,
         subject: &Result<String, &'static str>,
@@ -469,8 +470,10 @@ fn written(form: Form, text: &str) -> ConvertResult<Literal> {
         .ok_or_else(|| Refusal::Plain(format!("{INVALID}: unable to parse {text}")))
 }
 
-/// Refuses a value that no value of the attribute can equal, which so would never be found. Texts that mean a time, a status or a
-/// duration are read by [`typed`]; lists and texts are compared by operators of their own, which refuse what they cannot take.
+/// Refuses a value whose type does not fit the attribute, since it could never match.
+///
+/// Strings that mean a time, a status or a duration are parsed by [`typed`]. KeywordList and Text attributes pass,
+/// because their operators check the value.
 fn check_type(value: &Literal, attribute: &Attribute) -> ConvertResult<()> {
     use Literal as L;
 

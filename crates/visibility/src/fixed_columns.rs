@@ -42,7 +42,7 @@ pub fn values(condition: &Condition) -> Option<(&Attribute, &[Literal])> {
     }
 }
 
-/// Whether only open or only closed runs pass.
+/// Returns whether the filter admits only open or only closed runs. `None` if it may admit both.
 pub fn openness(condition: &Condition) -> Option<Openness> {
     first(condition, &|part| match part {
         Condition::IsNull { attribute, negated } if attribute.is_close_time() => {
@@ -57,7 +57,8 @@ pub fn openness(condition: &Condition) -> Option<Openness> {
             comparison,
             value: Literal::Time(time),
         } if attribute.is_close_time() => {
-            // In comparisons, open runs have the close time END_OF_TIME. If that does not match, open runs do not.
+            // Open runs compare as if they closed at END_OF_TIME. If that time fails the test, only closed runs can
+            // match.
             if comparison.accepts(END_OF_TIME.cmp(time)) {
                 None
             } else {

@@ -335,7 +335,8 @@ impl<'a> Parser<'a> {
         Ok(suffix)
     }
 
-    /// Parses a comparison, or a value that no operator follows.
+    /// Parses a comparison, or a value that no operator follows. EXISTS and DEFAULT are parsed only to be refused
+    /// later, with the name of the Go type that Temporal's error text has.
     fn condition(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         if self.accept_word("exists") {

@@ -40,10 +40,11 @@ const TIME: u8 = 3;
 const WORD: u8 = 4;
 const MANY_WORDS: u8 = 5;
 
-/// The postings of a row.
+/// Returns the postings of a row: the index keys under which it is found, each an attribute and one of its values.
 #[must_use]
 pub fn postings(row: &VisibilityRecord) -> BTreeSet<Vec<u8>> {
     let mut postings = BTreeSet::new();
+    // Only the workflows of the namespace's users are indexed, and not the system's own rows.
     if !is_counted(row) {
         return postings;
     }
@@ -111,7 +112,7 @@ fn kind_of(name: &str) -> Option<Kind> {
         .map(|(_, kind)| *kind)
 }
 
-/// Adds the postings of the row's search attribute `name`, read as the type `kind`.
+/// Adds the postings (index keys) of the row's search attribute `name`, read as the type `kind`.
 fn add_attribute_postings(
     row: &VisibilityRecord,
     name: &str,
@@ -129,6 +130,7 @@ fn add_attribute_postings(
         Cell::Null => {}
         Cell::Text(text) if kind == Kind::Text => {
             let distinct_words: BTreeSet<String> = words(&text).into_iter().collect();
+            // Not all words of a long text are indexed. It gets a posting that every search for a word reads as well.
             if distinct_words.len() > WORDS_MAX {
                 postings.insert(of_many_words(name));
             }

@@ -133,6 +133,7 @@ impl<'a> Lexer<'a> {
         };
 
         match first {
+            // `x'1f'` must have an even number of digits, and `b'01'` may have any number.
             b'x' | b'X' if self.peek_second() == Some(b'\'') => {
                 Some(self.quoted_digits(|b| b.is_ascii_hexdigit(), 2))
             }
@@ -145,6 +146,7 @@ impl<'a> Lexer<'a> {
                 Some(self.number())
             }
             b':' => Some(self.named_argument()),
+            // A `?` is a positional argument, which gets the name `:v1`, `:v2` and so on.
             b'?' => {
                 self.at += 1;
                 self.arguments += 1;

@@ -190,7 +190,8 @@ impl Query {
     fn read(filter: &str, mut converter: Converter<'_>, may_order: bool) -> Result<Self, Refusal> {
         let malformed = |error| Refusal::Query(format!("malformed SQL query: {error}"));
 
-        // A batch job that an earlier release began is exempt from the limit on operators.
+        // The lenient converter, which checks no types, is for the filter of a batch job that has already begun.
+        // An earlier release may have accepted it, so it is exempt from the limit on operators too.
         if converter.checks_types {
             grammar::check_operators(filter).map_err(Refusal::Query)?;
         }
@@ -225,7 +226,8 @@ impl Query {
             )));
         }
 
-        // Read before ORDER BY is converted: to order by the division does not show the system's rows.
+        // The system's rows are hidden unless the query names `TemporalNamespaceDivision`. This is read before ORDER BY
+        // is converted, so that naming it there does not count.
         let hides_system = !converter.names_division;
         let order = converter.order(&statement.order_by)?;
         Ok(Self {

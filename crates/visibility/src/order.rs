@@ -126,8 +126,9 @@ pub(crate) fn cell<'a>(row: &'a VisibilityRecord, attribute: &Attribute) -> Cell
     }
 }
 
-/// Appends a value so that keys sort by it. For descending order its bytes are inverted, which works since no value's bytes are the beginning of
-/// another's.
+/// Appends a value to a sort key, so that keys sort by it. A missing value comes last in either direction.
+///
+/// For descending order the value's bytes are inverted. That works because no encoded value is a prefix of another.
 fn append(key: &mut Vec<u8>, cell: Cell<'_>, descends: bool) {
     key.push(SOME);
     let value_start = key.len();
@@ -198,6 +199,7 @@ impl<'a> Best<'a> {
                 .rows
                 .last_key_value()
                 .is_some_and(|(last, _)| key > *last);
+        // `behind` is the key of the previous page's last row.
         if key.as_slice() <= self.behind || is_beyond {
             return;
         }
@@ -207,7 +209,7 @@ impl<'a> Best<'a> {
             self.bytes -= replaced.encoded_len();
         }
 
-        // A page that has dropped a row stays full, so it takes none from behind that row.
+        // The page may exceed the byte limit by its last row. So it stays full after a drop, and takes no later row.
         while let Some(last) = self.rows.last_key_value().map(|(_, row)| row.encoded_len())
             && (self.rows.len() > self.size || self.bytes - last > LIST_PAGE_SIZE_MAX.get())
         {

@@ -71,6 +71,7 @@ impl OrderedScan {
     pub(crate) fn of(order: &Order, condition: Option<&Condition>) -> Option<Self> {
         let first_term = order.terms().first()?;
         let attribute = &first_term.subject;
+        // `prefix` begins the attribute's index keys (postings). `has_rest` says that rows without a value may exist.
         let (by, prefix, has_rest) = match (&attribute.place, attribute.kind) {
             (Place::Column(Column::WorkflowType), _) => {
                 (By::Type, index::of_type_prefix(""), false)
@@ -179,7 +180,8 @@ impl OrderedScan {
         }
     }
 
-    /// The group of a row. The row must be as it was when the first page was read ([`crate::as_of`]).
+    /// The group of a row: its encoded value of the scanned attribute, or `None` if it has no value. The row must be as
+    /// it was when the first page was read ([`crate::as_of`]).
     #[must_use]
     pub fn group(&self, row: &VisibilityRecord) -> Group {
         Some(match (self.by, cell(row, &self.attribute)) {
@@ -259,10 +261,13 @@ impl OrderedScan {
         self.has_rest
     }
 
-    /// How the rows of a group are found among open or closed runs, and between which times of that list. For some groups this also brings rows
-    /// of other groups; the caller tells them apart by [`OrderedScan::group`].
+    /// Returns how to read a group, the rows with one value, from the list of open or of closed runs: the access path
+    /// and the span of time in that list. `as_of_ns` is when the first page was read.
+    ///
+    /// For some groups this also brings rows of other groups. The caller tells them apart by [`OrderedScan::group`].
     #[must_use]
     pub fn access(&self, group: &Group, is_closed: bool, as_of_ns: i64) -> (Access, Span) {
+        // The rows without a value have no index key.
         let Some(group) = group else {
             return (Access::Scan, Span::ALL);
         };
@@ -280,6 +285,7 @@ impl OrderedScan {
         };
 
         match self.by {
+            // The list of open runs is in order of their start, so it needs no index.
             By::Start if !is_closed => (
                 Access::Scan,
                 start_of(group).map_or(Span::ALL, microsecond_span),
@@ -300,6 +306,7 @@ impl OrderedScan {
             ),
             By::Close if !is_closed => (Access::Scan, Span::ALL),
             By::Close => match close_of(group) {
+                // Runs that were open at the first page stay in the group of open runs, even if they have closed since.
                 Some(END_OF_TIME) | None => (Access::Scan, closed_since_first_page),
                 Some(micros) => {
                     let mut span = microsecond_span(micros);

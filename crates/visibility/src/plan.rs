@@ -151,7 +151,8 @@ impl Plan {
         }
     }
 
-    /// The plan for a filter with ORDER BY: few rows are sorted, and otherwise an index with that order is scanned, if there is one.
+    /// The plan for a filter with ORDER BY: few rows are sorted, and otherwise an index with that order is scanned, if
+    /// there is one. `count` returns how many rows an access path yields, up to a limit.
     pub(crate) fn ordered(
         condition: Option<&Condition>,
         order: &Order,
@@ -182,7 +183,8 @@ impl Plan {
         Self::chosen(condition, None, count)
     }
 
-    /// Chooses the candidate with the fewest rows. They are counted up to `count_limit`; without it, each kind of access has its own limit.
+    /// Chooses the candidate, a condition that the index can look up, with the fewest rows. Without a usable one the
+    /// plan is a scan. Rows are counted up to `count_limit`; without it, each kind of access has its own limit.
     fn chosen(
         condition: &Condition,
         count_limit: Option<usize>,
@@ -192,7 +194,8 @@ impl Plan {
         plan.bound(condition);
         let mut candidates = candidates_with_status(condition, plan.openness);
 
-        // Points come in list order, so they are usable however many rows they have. A single such candidate needs no count.
+        // Points, which look up single values, yield rows in list order. So they are usable however many rows they
+        // have, and a single such candidate needs no count.
         let is_obvious = count_limit.is_none()
             && matches!(candidates.as_slice(), [only] if matches!(only.access, Access::Points(_)));
         if is_obvious && let Some(only) = candidates.pop() {
@@ -232,7 +235,8 @@ impl Plan {
         self.estimate = estimate;
     }
 
-    /// Narrows the plan's spans of time by the conditions that every row must satisfy.
+    /// Narrows the plan's spans of time by the conditions that every row must satisfy. `open` bounds the start times of
+    /// open runs, and `closed` the close times of closed runs.
     fn bound(&mut self, condition: &Condition) {
         if let Condition::And(parts) = condition {
             for part in parts {
@@ -262,6 +266,7 @@ impl Plan {
 }
 
 impl fmt::Display for Plan {
+    /// Describes the plan in one line. `walk` is the scan of an index in the order that the query asks for.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.access, &self.walk) {
             (_, Some(walk)) => write!(f, "{walk}")?,
@@ -339,7 +344,8 @@ fn ends<T: Copy>(comparison: Comparison, value: T) -> Option<(Option<T>, Option<
     })
 }
 
-/// All candidates of a filter, with one more that looks up its statuses, where that can help.
+/// Returns the candidates of a filter, which are the index lookups that could serve it. A lookup by status alone is
+/// added where that can help.
 fn candidates_with_status(condition: &Condition, openness: Option<Openness>) -> Vec<Candidate> {
     let statuses = fixed_columns::statuses(condition);
     let mut candidates = candidates(condition, statuses.as_deref());
@@ -383,7 +389,8 @@ fn candidates(condition: &Condition, statuses: Option<&[i32]>) -> Vec<Candidate>
     }
 }
 
-/// A candidate for an OR. There is one only if the index knows every part, else rows would be missed.
+/// The index lookup for an OR: the union of its parts' lookups of single values (points). `None` if a part has no such
+/// lookup, since rows would be missed, or if there are too many points.
 fn either(parts: &[Condition], statuses: Option<&[i32]>) -> Option<Candidate> {
     let mut all = Vec::new();
     let mut labels = Vec::new();
@@ -408,7 +415,8 @@ fn either(parts: &[Condition], statuses: Option<&[i32]>) -> Option<Candidate> {
     })
 }
 
-/// The candidate for a condition that fixes an attribute to some values, if the index has them and they are not too many.
+/// The index lookup for a condition that fixes an attribute to some values, with a point for each index key to read.
+/// `None` if the index cannot look them up, or they are too many. `statuses` are those that the filter admits.
 fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> {
     let (attribute, points) = match condition {
         Condition::Holds {
@@ -435,7 +443,8 @@ fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> 
                 return None;
             };
 
-            // A text that has a phrase has each of its words, so it is enough to look up the longest.
+            // A text that has a phrase has each of its words, so it is enough to look up the longest. Texts with too
+            // many words to index have a posting of their own, which is read as well.
             let longest_words = phrases
                 .iter()
                 .filter_map(|phrase| phrase.iter().max_by_key(|word| word.len()));
@@ -474,7 +483,8 @@ fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> 
     })
 }
 
-/// The points with the rows in which `attribute` equals `value`. `None` if the index cannot look that up.
+/// The index lookups (points) that find the rows in which `attribute` equals `value`. `None` if the index cannot look
+/// that up. The key of a workflow type includes the status, so it takes one lookup for each of `statuses`, or for all.
 pub(crate) fn equal(
     attribute: &Attribute,
     value: &Literal,

@@ -35,6 +35,7 @@ pub fn is_closed(row: &VisibilityRecord) -> bool {
     row.close_ns != 0
 }
 
+/// Reads a built-in column of a row. The columns that are known only at a run's end are null while it is open.
 fn read_column<'a>(row: &'a VisibilityRecord, column: Column) -> Cell<'a> {
     let text = |text: &'a str| Cell::Text(Cow::Borrowed(text));
     let optional = |value: &'a str| {

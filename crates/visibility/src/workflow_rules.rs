@@ -58,6 +58,7 @@ pub fn condition_of(spec: &WorkflowRuleSpec) -> Result<RuleCondition, String> {
         );
     }
 
+    // With `false`, the parts are joined by AND.
     Ok(RuleCondition {
         steps: combined(parts, false),
     })

@@ -20,7 +20,8 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// What two results have in common. `None` if they differ in more than ids, such as in a number or in their order.
+    /// What two results have in common, as a pattern for further results. A long word of `first` that `second` lacks
+    /// counts as a generated id. `None` if they differ in more than ids, such as in a number or in their order.
     #[must_use]
     pub fn of(first: &str, second: &str) -> Option<Self> {
         let second_words: BTreeSet<&str> = words(second).collect();

@@ -174,8 +174,11 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// Reads the directory of a run. A server may have been killed within a write, so an end that does not decode is
-    /// left out. With a `mask`, the workflows get the names that they would have had under it.
+    /// Reads what the servers have noted in the directory of one run of the tests. A server may have been killed within
+    /// a write, so an end that does not decode is left out.
+    ///
+    /// A `mask` hides the words that differ between runs, such as random ids. With one, the workflows get the names
+    /// that they would have had under it.
     ///
     /// # Errors
     /// If its files cannot be read.
@@ -203,7 +206,8 @@ impl Observation {
         Ok(observation)
     }
 
-    /// Adds the faults and workflows from one server's file of notes.
+    /// Adds the faults and workflows from one server's file of notes, which has a JSON value on each line. A workflow
+    /// is keyed by its name and the number of earlier servers that had that name. `mask` is as in [`Self::read`].
     fn add_server(&mut self, directory: &Path, notes: &[u8], mask: Option<&Mask>) {
         let notes = notes
             .split(|byte| *byte == b'\n')

@@ -30,8 +30,8 @@ fn texts_from_clients(run: &Observation) -> Vec<String> {
     texts
 }
 
-/// The profile of a run whose workflows have the names that `mask` gives. The fault `restart` spares the workflow types
-/// in `unreplayed`.
+/// Derives from a test run without faults what later runs need to place their faults. Its workflows must have the names
+/// that `mask` gives. The fault `restart`, which replays a recorded history, spares the workflow types in `unreplayed`.
 #[must_use]
 pub fn of(run: &Observation, mask: Mask, unreplayed: &BTreeSet<String>) -> Profile {
     let mut unsignalled: BTreeSet<String> =
@@ -54,7 +54,7 @@ pub fn of(run: &Observation, mask: Mask, unreplayed: &BTreeSet<String>) -> Profi
 
     let mut histories = BTreeMap::new();
     for ((name, _), workflow) in &run.workflows {
-        // Two servers may have one name for workflows of different code.
+        // The key with 1 exists if a second server had a workflow of this name, whose code may be different.
         let is_ambiguous = run.workflows.contains_key(&(name.clone(), 1));
         let is_spared = unreplayed.contains(&workflow.workflow_type);
         if !is_ambiguous && !is_spared && is_readable(workflow) {

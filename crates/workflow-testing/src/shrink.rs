@@ -59,7 +59,8 @@ async fn shrink_by_kind(faults: &mut Vec<Fault>, trial: &mut impl Trial) -> Opti
     }
 }
 
-/// Zeller's ddmin: tries each chunk alone, then all but each chunk, and then smaller chunks.
+/// Shrinks `faults` by Zeller's ddmin: tries each chunk alone, then all but each chunk, and then smaller chunks.
+/// `adopt` keeps a subset if the tests still fail with it. Returns `None` if the trial ended the search early.
 async fn shrink_by_chunks(faults: &mut Vec<Fault>, trial: &mut impl Trial) -> Option<()> {
     let mut parts = 2;
     'smaller: while faults.len() > 1 {

@@ -36,6 +36,8 @@ impl Interceptor for TestService {
 }
 
 impl TestService {
+    /// Answers a call of TestService with its encoded response. Of the sleeps, only `UnlockTimeSkippingWithSleep` lifts
+    /// a lock on time skipping while it waits.
     async fn answer(self: Arc<Self>, call: RawCall) -> Result<Bytes, Status> {
         match call.method.as_str() {
             "LockTimeSkipping" => self.0.lock(),

@@ -53,6 +53,8 @@ struct Outcome {
 }
 
 impl Outcome {
+    /// Reads how a workflow has ended, and which calls it got from outside. The status is `None` while it is open.
+    /// `mask` hides what differs between runs of a test, such as random ids, in the calls.
     fn of(workflow: &Workflow, mask: &Mask) -> Self {
         let (status, result) = match workflow.events().next_back() {
             Some(A::WorkflowExecutionCompletedEventAttributes(a)) => {
@@ -153,7 +155,8 @@ struct Agreement {
 }
 
 impl Agreement {
-    /// `None` if the workflow got different calls in the two runs, so that its outcomes cannot be compared.
+    /// The parts of a workflow's outcome on which two test runs without faults agree. `None` if the workflow got
+    /// different calls in the two runs, so that its outcomes cannot be compared.
     fn of(one: Outcome, other: &Outcome) -> Option<Self> {
         if one.inputs != other.inputs {
             return None;
@@ -178,7 +181,8 @@ impl Agreement {
         })
     }
 
-    /// How the end of a workflow differs from the agreed one, if it does.
+    /// How the end of a workflow differs from the one on which the calm runs, those without faults, agree. `None` if it
+    /// does not differ, or if they do not agree.
     fn symptom_of_end(&self, actual: &Outcome, workflow: &Workflow) -> Option<(Symptom, String)> {
         let calm_status = self.status?;
         let result = &actual.result;
@@ -234,7 +238,8 @@ pub struct Baseline {
 }
 
 impl Baseline {
-    /// The baseline of two calm runs. The outcomes of the workflow types in `may_differ` are not compared.
+    /// The outcomes on which two test runs without faults agree, and against which runs with faults are judged. The
+    /// outcomes of the workflow types in `may_differ` are not compared.
     #[must_use]
     pub fn of(
         first: &Observation,
@@ -318,7 +323,8 @@ impl Baseline {
         findings
     }
 
-    /// The gravest symptom of one workflow, with its description.
+    /// The gravest symptom of one workflow in a run with faults, with its description: a failed workflow task, or else
+    /// an outcome that differs from that of the calm runs, those without faults. `None` if nothing is wrong.
     fn symptom(
         &self,
         run: &Observation,

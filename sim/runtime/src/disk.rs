@@ -313,6 +313,7 @@ impl Disk {
 
         let log = media.log.unsynced();
         let state = media.state.unflushed();
+        // The second argument of `draw_kept` is the worst case, which it favours: the shortest log, the newest state.
         let log_kept = match crash {
             Crash::Process => log,
             Crash::Power => draw_kept(log, 0),
@@ -394,8 +395,8 @@ impl Access {
         Ok(())
     }
 
-    /// Performs a write or a sync. If the trap is due, the process dies instead: before the operation, or after it and
-    /// before its caller learns of that.
+    /// Performs a write or a sync. A trap is a crash that is planned for a later operation. If it is due, the process
+    /// dies instead: before the operation, or after it and before its caller learns of that.
     fn change<T>(
         &self,
         operation: impl FnOnce() -> Result<T, StorageError>,
@@ -573,6 +574,7 @@ impl LogStore for Owned<MemoryLog> {
         })
     }
 
+    /// Scans the log, and charges simulated time for the bytes. It fails at the first entry that a fault has damaged.
     fn scan(
         &self,
         group: u32,

@@ -116,6 +116,7 @@ pub async fn signal(
     Ok(redirect_to_run(&ui, &run_ref, "signal"))
 }
 
+/// Requests the run's cancellation, and redirects to its page, which confirms the action.
 pub async fn cancel(
     State(ui): State<Arc<Ui>>,
     Path(run_ref): Path<RunRef>,
@@ -186,8 +187,8 @@ pub async fn reset(
     Ok(redirect_to_run(&ui, &run_ref, "reset"))
 }
 
-/// Forks the run at an event, and redirects to the paused copy. The copy must be in another namespace, so that the
-/// original's workers do not repeat its activities.
+/// Forks the run: copies its history up to and including an event, and redirects to the paused copy. The copy must be
+/// in another namespace, so that the original's workers do not repeat its activities.
 pub async fn fork(
     State(ui): State<Arc<Ui>>,
     Path(run): Path<Run>,
@@ -202,6 +203,7 @@ pub async fn fork(
         .into());
     }
 
+    // A negative event id becomes 0, which the fork refuses like any id that the history does not have.
     let request = fork::Request {
         execution: execution(&run_ref.workflow_id, &run_ref.run_id),
         event: usize::try_from(fields.event).unwrap_or(0),
@@ -222,6 +224,7 @@ pub async fn fork(
         }
     };
 
+    // The copy of the requested run comes first, before those of its children.
     let run_id = forked
         .into_iter()
         .next()
@@ -303,6 +306,7 @@ pub async fn update(
         described: &described,
         context: &context,
     };
+    // The run's head has no confirmation to show, and its dialogs have no events to suggest for a reset.
     let body = html! {
         (head.markup("history", None))
         section.answer {

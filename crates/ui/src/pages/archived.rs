@@ -92,6 +92,7 @@ pub async fn list(
     Ok(shell.respond(&ui, &context, body).await)
 }
 
+/// The table of archived runs, each with a link to its page.
 fn table(links: &Links<'_>, rows: &[WorkflowExecutionInfo]) -> Markup {
     html! {
         table.list.workflows {

@@ -184,9 +184,11 @@ pub async fn start(
             ..Default::default()
         }),
         "cancel" => Operation::CancellationOperation(BatchOperationCancellation { identity }),
+        // `verb` fails for any other operation, and has the message for it.
         other => return Err(verb(other).err().unwrap_or_else(|| Problem::invalid(other))),
     };
 
+    // Only the random text is needed. It does not serve as a CSRF token here.
     let job_id = CsrfToken::random().unwrap_or_default().0;
     let request = StartBatchOperationRequest {
         namespace: namespace.clone(),
@@ -267,6 +269,7 @@ pub async fn page(
         }
     };
 
+    // While the job runs, the browser listens to this stream and fetches the page again after each change.
     let events = is_running.then(|| {
         live::stream_url(
             &format!("{}/events", links.batch(&id)),

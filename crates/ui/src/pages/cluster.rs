@@ -41,7 +41,7 @@ pub struct PageQuery {
     done: String,
 }
 
-/// The page with the cluster map.
+/// The page with the cluster map, which shows each node's replica of each Raft group and updates live.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Query(params): Query<PageQuery>,
@@ -49,6 +49,7 @@ pub async fn page(
 ) -> Result<Response, Problem> {
     let status = status(&ui).await?;
     let seen = live::fingerprint(&status);
+    // A cluster is held from a restore until an operator releases it. The empty namespace stands for the whole cluster.
     let map = Map {
         is_held: ui.api.is_held(),
         ..Map::of(
@@ -99,7 +100,8 @@ struct Map<'a> {
     is_held: bool,
 }
 
-/// A node's state as `mainstay cluster status` names it, with its CSS class and an explanation.
+/// A node's state as `mainstay cluster status` names it, with its CSS class and an explanation. `is_held` says that the
+/// cluster was restored from a backup and runs nothing until an operator releases it.
 fn state(node: &NodeStatus, is_held: bool) -> (&'static str, &'static str, &'static str) {
     let alive = node.member.as_ref().is_some_and(|member| member.alive);
     match (node.answers, alive) {
@@ -169,6 +171,8 @@ impl<'a> Map<'a> {
             .sum()
     }
 
+    /// Renders the cluster's summary, its warnings, and the table with a row for each node and a column for each Raft
+    /// group. Group 0 holds the metadata, and the others are shards.
     fn markup(&self) -> Markup {
         let nodes = &self.status.nodes;
         let reachable = nodes.iter().filter(|node| node.answers).count();
@@ -178,6 +182,7 @@ impl<'a> Map<'a> {
             .copied()
             .filter(|group| !self.has_leader(*group))
             .collect();
+        // These groups have no replica that is not quarantined.
         let unusable: Vec<u32> = self
             .groups
             .iter()
@@ -247,6 +252,7 @@ impl<'a> Map<'a> {
             )
         });
 
+        // Version 1 is a group's first assignment to nodes, and each later assignment raises it.
         let moves = self
             .status
             .replicas
@@ -302,6 +308,8 @@ impl<'a> Map<'a> {
             .nodes
             .iter()
             .filter_map(|node| node.archive.as_ref());
+        // A node's report counts only if it is about the current archive, which is identified by the time when it
+        // began.
         html! {
             @match reports.find(|report| report.begun_ns == record.begun_ns) {
                 Some(report) if !report.problem.is_empty() => { span.bad { (report.problem) } }
@@ -350,6 +358,7 @@ impl<'a> Map<'a> {
         }
     }
 
+    /// The table row of a node: its state, how many shards it leads, its lag, its actions, and a cell for each group.
     fn row(&self, node: &NodeStatus) -> Markup {
         let member = node.member.clone().unwrap_or_default();
         let (word, class, explanation) = state(node, self.is_held);
@@ -381,7 +390,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// The cell of one replica; `None` if the node has no replica of the group.
+    /// The cell of one replica, with its role and its lag. `group` is `None` if the node has no replica of the group.
     fn replica(&self, group: Option<&GroupStatus>) -> Markup {
         let Some(group) = group else {
             return html! { span.replica.none { "·" } };

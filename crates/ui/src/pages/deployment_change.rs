@@ -113,6 +113,7 @@ async fn missing_queues(
     from: &str,
     to: &str,
 ) -> Result<Vec<String>, Problem> {
+    // An empty build id stands for unversioned workers, which have no version to describe.
     if from.is_empty() || to.is_empty() {
         return Ok(Vec::new());
     }
@@ -197,6 +198,7 @@ pub async fn confirm(
 
     let missing_role = context.missing_role("SetWorkerDeploymentCurrentVersion", &namespace);
     let label = fields.what.label();
+    // The form carries the conflict token, so that the change is refused if the deployment changes meanwhile.
     let token: String = described
         .conflict_token
         .iter()

@@ -72,6 +72,7 @@ pub async fn relations(
     let listed = with_timeout(ui.api.workflows().list_workflow_executions(request)).await?;
 
     let run = execution(&run_ref.workflow_id, &run_ref.run_id);
+    // The first page of the history, oldest events first, names the runs that are linked by Nexus operations.
     let history = Page::read(&ui.api, &run_ref.namespace, run, Default::default(), false).await?;
     let tree = Tree {
         ui: &ui,

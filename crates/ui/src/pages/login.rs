@@ -169,7 +169,8 @@ pub async fn page(
     }
 }
 
-/// Renders the login form, with the `problem` of the previous attempt if there was one.
+/// Renders the login form, with the `problem` of the previous attempt if there was one. `to` is the page to which the
+/// login leads.
 fn render(
     ui: &Ui,
     context: &RequestContext,

@@ -121,6 +121,7 @@ async fn callers(ui: &Ui, endpoint: String) -> Markup {
     }
 }
 
+/// The table row of a Nexus endpoint. Its pollers and callers are fetched from the API.
 async fn endpoint_row(ui: &Ui, endpoint: &Endpoint) -> Markup {
     let spec = endpoint.spec.clone().unwrap_or_default();
     let pollers = pollers(

@@ -83,7 +83,7 @@ impl Fields {
         }
     }
 
-    /// The values of an existing schedule.
+    /// The form's values for an existing schedule.
     fn of(id: &str, described: &DescribeScheduleResponse) -> Self {
         let schedule = described.schedule.clone().unwrap_or_default();
         let spec = schedule.spec.unwrap_or_default();
@@ -333,6 +333,7 @@ impl FormView<'_> {
         response
     }
 
+    /// The form that creates a schedule, or edits the one in `edited_id`. The hidden `token` is the conflict token.
     fn form(&self, fields: &Fields) -> Markup {
         let action = match self.edited_id {
             Some(id) => self.links.schedule(id) + "/edit",
@@ -364,6 +365,8 @@ impl FormView<'_> {
     }
 }
 
+/// The fields for the workflow that the schedule starts. `codec` is the codec server's URL, or empty if there is none.
+/// The input can be edited only if it is available as JSON text, or encoded for the codec server.
 fn workflow_fieldset(fields: &Fields, codec: &str) -> Markup {
     let text = fields.input.as_deref();
     let encoded = fields.encoded.as_deref().filter(|_| !codec.is_empty());
@@ -405,6 +408,8 @@ fn times_fieldset(fields: &Fields) -> Markup {
     }
 }
 
+/// The fields for a schedule's policies and state. Both text fields are optional, and `8760h` is only a placeholder.
+/// An unspecified overlap policy is shown as Skip.
 fn policies_fieldset(fields: &Fields) -> Markup {
     let unspecified = fields.overlap == Overlap::Unspecified as i32;
     let check = |name: &str, value: &str, label: &str| {

@@ -320,6 +320,7 @@ struct ScheduleView<'a> {
 }
 
 impl ScheduleView<'_> {
+    /// The body of a schedule's page. `done` confirms the action that led here, and `next` has the upcoming times.
     fn markup(&self, done: Option<&str>, next: &[prost_types::Timestamp]) -> Markup {
         let schedule = self.described.schedule.clone().unwrap_or_default();
         let info = self.described.info.clone().unwrap_or_default();
@@ -350,6 +351,8 @@ impl ScheduleView<'_> {
         }
     }
 
+    /// The schedule's action buttons, and the dialog that confirms its deletion. A button is disabled if the user lacks
+    /// the role for its API method.
     fn buttons(&self, paused: bool) -> Markup {
         let missing_role = |method| self.context.missing_role(method, self.links.namespace);
         let patch = missing_role("PatchSchedule");
@@ -387,6 +390,7 @@ impl ScheduleView<'_> {
         }
     }
 
+    /// The schedule's summary: what it starts and when, its policies, its counts of actions, and its memo.
     fn facts(&self) -> Markup {
         let schedule = self.described.schedule.clone().unwrap_or_default();
         let info = self.described.info.clone().unwrap_or_default();

@@ -120,6 +120,7 @@ pub async fn list(
     Ok(shell.respond(&ui, &context, body).await)
 }
 
+/// The table of standalone activities. A running one that has failed twice in a row or more is shown as failing.
 fn table(links: &Links<'_>, rows: &[ActivityExecutionListInfo]) -> Markup {
     html! {
         table.list.pending {
@@ -185,6 +186,7 @@ pub async fn page(
         base: &ui.config.public_path,
         namespace: &namespace,
     };
+    // With `true`, the description includes the input, the outcome, the heartbeat details and the last failure.
     let described = describe(&ui, (namespace.clone(), id.clone(), run_id.clone()), true).await?;
     let info = described.info.clone().unwrap_or_default();
     let address = links.activity(&id, &run_id);
@@ -231,6 +233,7 @@ pub async fn page(
     Ok(shell.respond(&ui, &context, body).await)
 }
 
+/// The summary of a standalone activity. Times that are not set are left out.
 fn facts(links: &Links<'_>, info: &ActivityExecutionInfo) -> Markup {
     let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
     let times = [

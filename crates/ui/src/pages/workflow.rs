@@ -76,7 +76,7 @@ pub struct PageQuery {
 }
 
 impl PageQuery {
-    /// The parameters that links and forms preserve: all but `done`.
+    /// The query parameters that links and forms preserve. `done` is left out, since it confirms an action only once.
     pub fn pairs(&self) -> [(&str, &str); 7] {
         let Self {
             view,
@@ -197,6 +197,7 @@ pub async fn page(
         described: &described,
         context: &context,
     };
+    // The page warns of task queues in which the run has tasks and which no worker polls.
     let unpolled = UnpolledQueues::of(&ui, &run_ref.namespace, &described).await;
     let event_list = EventList {
         address: &run_ref.address(&ui),
@@ -267,6 +268,7 @@ pub async fn download(
     let mut is_first = true;
     loop {
         let run = execution(&run_ref.workflow_id, &run_ref.run_id);
+        // With `false`, the oldest events come first.
         let page = Page::read(&ui.api, &run_ref.namespace, run, token, false).await?;
         for event in &page.events {
             text += if is_first { "\n" } else { ",\n" };

@@ -501,6 +501,7 @@ impl View<'_> {
         html! { th scope="col" class={ "c-" (name) } aria-sort=[order] { a href=(address) { (label) } } }
     }
 
+    /// The table row of a run, with the chosen columns. Its type and task queue are buttons that narrow the filter.
     fn row(&self, row: &WorkflowExecutionInfo) -> Markup {
         let execution = row.execution.clone().unwrap_or_default();
         let kind = row
@@ -591,6 +592,7 @@ fn error_position(message: &str, filter: &str) -> Option<usize> {
     let nearest = occurrences
         .filter(|_| !word.is_empty())
         .min_by_key(|at| end.abs_diff(at + word.len()));
+    // Without such a word, the marker goes just before the reported position.
     Some(nearest.unwrap_or_else(|| end.saturating_sub(2).min(filter.len())))
 }
 

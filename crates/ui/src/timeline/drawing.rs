@@ -126,7 +126,8 @@ impl Timeline {
         }
     }
 
-    /// The time axis, with the long periods folded in which nothing happened.
+    /// Builds the time axis. Long periods in which nothing happened are folded, which means drawn narrower than they
+    /// were.
     fn scale(&self) -> Scale {
         let mut busy = Vec::new();
         for row in &self.rows {
@@ -204,6 +205,8 @@ impl Drawing<'_> {
         }
     }
 
+    /// Draws one row: its label, and an SVG with the grid, the folded idle periods, its spans, the faults that a test
+    /// has injected, and its marks of single moments.
     fn row(&self, row: &Row) -> Markup {
         let description = self.description(row);
         html! {

@@ -62,7 +62,11 @@ struct Queue {
 pub(super) struct Registry(Mutex<BTreeMap<String, Queue>>);
 
 impl Registry {
-    /// Answers a poll with the queue's probe, once the check wants it. Only one poll gets it; the others never return.
+    /// Answers a poll with the queue's probe, once [`Self::look_up`] has asked for it. Only one poll gets it; the
+    /// others never return.
+    ///
+    /// The probe is a task of an unknown activity type, which the worker refuses with a list of its activities. Its
+    /// payload cannot be decoded, which keeps a dynamic activity from running in Python and TypeScript.
     pub(super) async fn poll(
         &self,
         request: PollActivityTaskQueueRequest,
@@ -118,7 +122,10 @@ impl Registry {
         }
     }
 
-    /// Whether the queue's worker has an activity. The first call releases the probe. `None` while its answer is awaited.
+    /// Whether the queue's worker has an activity, or `None` while its answer is awaited. The first call lets a poll
+    /// have the probe: a task of an unknown type, which the worker refuses with a list of its activities.
+    ///
+    /// Only with `asks_any_sdk` is an SDK probed in which that could run a dynamic activity.
     fn look_up(
         &self,
         task_queue: &str,

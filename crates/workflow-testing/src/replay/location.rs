@@ -77,10 +77,12 @@ fn describe(history: &History, event: &HistoryEvent) -> String {
     )
 }
 
-/// The activity type, signal, update or child workflow type that an event is about.
+/// The activity type, signal, update or child workflow type that an event is about, for the description of a failed
+/// replay. `None` for other kinds of events than the six below.
 fn subject<'a>(history: &'a History, event: &'a HistoryEvent) -> Option<&'a str> {
     Some(match event.attributes.as_ref()? {
         A::ActivityTaskScheduledEventAttributes(a) => &a.activity_type.as_ref()?.name,
+        // A completion does not name its type. The filter keeps a malformed history from causing endless recursion.
         A::ActivityTaskCompletedEventAttributes(a) => {
             let scheduled = history
                 .events()

@@ -117,8 +117,9 @@ impl Run {
 }
 
 impl StandIn {
-    /// Checks a run: sends its probes one after the other, until one fails. With `queries_only` the worker gets just a
-    /// query, in which workflow code can have no effects.
+    /// Checks whether the worker's code fits a recorded run. It sends probes, which are workflow tasks and queries made
+    /// from the history, until one fails. With `queries_only` the worker gets just a query, in which workflow code can
+    /// have no effects.
     ///
     /// # Errors
     /// If the worker does not answer.
@@ -135,6 +136,7 @@ impl StandIn {
             return Ok(Verdict::Pinned);
         }
 
+        // First, replay up to the last task after which the run only waited, and check that the code waits there too.
         // A query leaves the run in the worker's cache, so the only task that may follow it is one that goes on from there.
         let waiting = probes::last_waiting(&run.history, &tasks).filter(|_| !queries_only);
         if let Some(task) = waiting
@@ -146,6 +148,7 @@ impl StandIn {
         // The history is covered once the probes have compared all of its commands.
         let mut is_covered = waiting.is_some_and(|task| task.last == last.last);
         let mut verdict = Verdict::Replays;
+        // Second, have the task that closed the run executed once more, and compare its commands with the history.
         if let Some(probe) = probes::closing_task(run, &tasks).filter(|_| !queries_only) {
             verdict = match self.ask(run, probe).await? {
                 ProbeResponse::Failed(message) => Verdict::Fails(message),
@@ -170,6 +173,7 @@ impl StandIn {
             return Ok(verdict);
         }
 
+        // Last, a query makes the worker replay the whole history.
         let failure = self.replay_by_query(run, *last).await?;
         Ok(failure.map_or(verdict, Verdict::Fails))
     }
@@ -194,7 +198,8 @@ impl StandIn {
         })
     }
 
-    /// Returns why the history up to a task does not replay, if it does not.
+    /// Makes the worker replay the history up to a task, by sending it a stack trace query. Returns the worker's
+    /// message if the replay fails.
     async fn replay_by_query(
         &self,
         run: &Run,
@@ -212,7 +217,8 @@ impl StandIn {
         };
 
         let mut failure = ask().await?.err();
-        // The worker still had a longer history of this run from another file, and has dropped it now.
+        // This error means that the worker had cached a longer history of this run, from another file. It has dropped
+        // that now, so the query is repeated.
         if failure
             .as_ref()
             .is_some_and(|message| message.contains("Query expired"))

@@ -86,12 +86,14 @@ pub(super) fn last_waiting(history: &History, tasks: &[CompletedTask]) -> Option
         .find(|task| !history.ends_run(task.last) && !may_have_local_activity(history, *task))
 }
 
-/// One more task after this one, in which nothing has happened and no time has passed. Code that fits answers it with no command.
+/// Builds a workflow task that follows the task `after`, with no new events and no time passed. Code that fits the
+/// history answers it with no command.
 pub(super) fn idle_task(run: &Run, after: CompletedTask) -> Task {
     let mut idle = task(run, after.last, after.started);
 
-    // The SDKs that are built on Temporal's Rust core merge a task without commands with one that follows at once, as after a heartbeat of
-    // a local activity. They would not replay it, and take the new branch of a patch. An event that they ignore keeps the two apart.
+    // SDKs on Temporal's Rust core merge a task without commands with one that follows at once, as after a heartbeat of
+    // a local activity. They would then execute `after` instead of replaying it, and take the new branch of a patch. An
+    // event that they ignore keeps the two tasks apart.
     let separator = (after.last == after.completed).then(|| {
         (
             E::WorkflowExecutionOptionsUpdated,

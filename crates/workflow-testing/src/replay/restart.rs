@@ -60,7 +60,11 @@ impl<R: Runtime> Restart<R> {
         change(lock(&self.queues).entry(key.clone()).or_default())
     }
 
-    /// Answers a poll with a released first task, with a probe of a replay in progress, or else with the server's next task.
+    /// Answers a poll for workflow tasks. A workflow's first task is held back until the worker has replayed the
+    /// history that the workflow had in the run without faults.
+    ///
+    /// So a poll gets a held task that is released by now, or else a probe (a task of a replay in progress), or else
+    /// the server's next task.
     async fn poll(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         let request: PollWorkflowTaskQueueRequest = call.request()?;
         let key = (

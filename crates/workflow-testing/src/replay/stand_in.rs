@@ -132,7 +132,8 @@ impl StandIn {
         lock(&self.state).queue(queue).version.clone()
     }
 
-    /// Gives a probe to the worker of the run's task queue, and waits for its response.
+    /// Gives a probe, a task made from a recorded history, to the worker of the run's task queue, and waits for its
+    /// response. The probe is offered again with backoff until the response comes or the timeout has passed.
     pub(super) async fn ask(
         &self,
         run: &Run,
@@ -169,7 +170,9 @@ impl StandIn {
             .map_err(|_| NoAnswer)
     }
 
-    /// Handles a worker's call. What concerns no probe and is no poll goes on to the server.
+    /// Handles a worker's call in place of the server. Polls get only probes, the tasks that the replay check makes up,
+    /// and the response to a probe goes to [`Self::ask`]. Calls that are no poll and concern no probe go on to the
+    /// server.
     async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         let (token, answer) = match call.workflow_method().unwrap_or_default() {
             "PollWorkflowTaskQueue" => {
@@ -228,7 +231,8 @@ impl StandIn {
         Err(Status::not_found("Workflow task not found."))
     }
 
-    /// Answers a poll for workflow tasks with the oldest waiting probe, or with no task when the poll's time is up.
+    /// Answers a poll for workflow tasks with the oldest waiting probe, a task made from a recorded history, or with no
+    /// task when the poll's time is up. A sticky queue gets none. It also records the worker's namespace and version.
     pub(super) async fn poll(
         &self,
         request: PollWorkflowTaskQueueRequest,

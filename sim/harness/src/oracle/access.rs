@@ -58,11 +58,14 @@ pub struct Probe {
     pub answer: Outcome,
 }
 
-/// Judges the answer to a probe. `validity` must include every change that was requested before the answer came.
+/// Judges whether a node was right to allow or deny a probe, which is one call with an API key. `validity` must include
+/// every change of the key that was requested before the answer came.
 ///
 /// # Errors
 /// The violated invariant, and a description.
 pub fn judge(probe: &Probe, validity: Validity) -> Result<(), (Invariant, String)> {
+    // `may` says that the key's roles allow the call. `ends` is when the key's revocation or rotation was requested,
+    // and `ended` when that was acknowledged.
     let must_be_allowed = probe.may
         && probe.began >= validity.from
         && validity.ends.is_none_or(|ends| probe.ended < ends);

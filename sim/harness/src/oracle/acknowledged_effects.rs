@@ -37,6 +37,7 @@ pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run], level: u32) {
 fn check_runs_exist(promises: &Promises, runs: &[Run]) {
     let by_id = Run::by_id(runs);
 
+    // `doomed` has the runs that a client asked to delete, and whether that was acknowledged.
     for (run, deleted) in &promises.doomed {
         ensure(
             !deleted || !by_id.contains_key(run.as_str()),
@@ -123,7 +124,7 @@ fn check_completions(promises: &Promises, run: &Run) {
 /// An acknowledged signal is in some run, and in none twice.
 ///
 /// It is in no more runs than it had tries: without a request id a later try may find a later run. Copies that a reset
-/// has made do not count, and neither do tries that were discarded.
+/// has made do not count, and neither do tries that were discarded because their entry failed in apply.
 fn check_signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
     let mut tries: BTreeMap<&str, usize> = BTreeMap::new();
     let mut sent_at_level_1 = BTreeSet::new();
@@ -188,7 +189,8 @@ fn check_signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u3
             *times <= 1
         });
 
-        // A run knows the request ids of the one that continued as it, unless that one took them at feature level 1.
+        // After a continue-as-new, the new run knows the request ids of the old one and must not take the signal again.
+        // The exception is a signal that was sent at feature level 1.
         let continued = runs
             .iter()
             .filter(|run| run.fate.status == WorkflowExecutionStatus::ContinuedAsNew);
@@ -232,6 +234,8 @@ struct Facts {
 }
 
 impl Facts {
+    /// Collects the completions in a history: how often each activity id was completed, and the started events of the
+    /// completed workflow tasks.
     fn of(events: &[HistoryEvent]) -> Self {
         let mut facts = Self::default();
         let mut scheduled = BTreeMap::new();

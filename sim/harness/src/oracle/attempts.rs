@@ -71,7 +71,8 @@ impl Ledger {
         seen.now
     }
 
-    /// Records that a worker has received an attempt, which must be new and not paused by the rule.
+    /// Records that a worker has received an attempt of an activity. The attempt must be new, and not of the activity
+    /// type that a workflow rule pauses, unless that rule has been lifted.
     pub(crate) fn given(&self, task: &Task) {
         coverage::met("limited-attempt");
 

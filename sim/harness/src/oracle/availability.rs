@@ -81,7 +81,8 @@ fn bound_since(began: Duration) -> Duration {
         .map_or(BOUND, |last| BOUNDS[last].0)
 }
 
-/// Judges the probes of the cluster's members, each with its node's number.
+/// Checks that no node stalls without a fault that explains it, and that no stalled node reports good health. `period`
+/// has the active faults. `probes` has each node's number and what its probe, a client that tests it, has seen.
 ///
 /// `pairs` are the pairs of nodes on which the faults can be blamed, in a cluster that tolerates two failures.
 pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observation)]) {
@@ -97,6 +98,7 @@ pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observatio
         return;
     }
 
+    // Service is owed if all faults can be blamed on one node, or on a pair. The 8 bounds the node numbers to try.
     let has_majority = period.faults.is_empty() || (probes.len() >= 3 && period.has_majority(8));
     let is_owed = has_majority || !pairs.is_empty();
     sometimes!(

@@ -9,8 +9,9 @@ use mainstay_sim_runtime::metrics::Scrape;
 use super::{memory, replicas_agree};
 use crate::violation::Invariant;
 
-/// Waits until the replicas and leaders of the shards are spread evenly.
+/// Waits until the replicas and leaders of the shards are spread evenly, and panics if an imbalance lasts.
 pub async fn check(nodes: &[SimNode], groups: u32) {
+    // Only the retry loop of the memory oracle is used, and not its audits. Group 0 holds the metadata and is no shard.
     memory::check(nodes, Invariant::LoadIsBalanced, &|_| {
         let holders = Vec::from_iter(
             (1..groups).flat_map(|group| replicas_agree::holders(group, &Vec::from_iter(nodes))),

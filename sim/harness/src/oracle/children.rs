@@ -170,7 +170,8 @@ fn last_of_chain<'a>(mut run: &'a Run, by_id: &BTreeMap<&str, &'a Run>) -> &'a R
     run
 }
 
-/// Compares what a parent has recorded of a child's start and end with the child's own history.
+/// Compares what a parent has recorded of a child's start and end with the child's own history. `child` is the first
+/// run that names the parent's event `initiated`, if there is one.
 fn check_child(
     parent: &Run,
     initiated: i64,
@@ -231,7 +232,8 @@ fn time(event: &HistoryEvent) -> i64 {
     })
 }
 
-/// A child that its parent's end must terminate or cancel does not outlive the parent and the last fault for long.
+/// Checks that a child which its parent's end must terminate or cancel does not outlive the parent for long. The time
+/// counts from `quiet_since`, the end of the last fault, if that is later.
 fn check_close_policy(parent: &Run, recorded: &ChildInParent, child: &Run, quiet_since: Duration) {
     let close = |run: &Run| run.events.last().map_or(0, time);
     let must_end = matches!(
@@ -239,6 +241,7 @@ fn check_close_policy(parent: &Run, recorded: &ChildInParent, child: &Run, quiet
         ParentClosePolicy::Terminate | ParentClosePolicy::RequestCancel
     );
     if must_end && recorded.end.is_none() {
+        // `latest` and `earliest` bound the true time of a server's timestamp, so clock skew causes no false alarm.
         let latest = server_time::latest(close(parent)).max(quiet_since) + CLOSE_POLICY_BOUND;
         // A canceled child ends only when its workers react, and those may forget their tasks. So the request is
         // enough.

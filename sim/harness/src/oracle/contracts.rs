@@ -39,7 +39,8 @@ thread_local! {
     static FACTS: RefCell<Facts> = RefCell::default();
 }
 
-/// Watches the nodes of one cluster.
+/// Begins to watch the facts that the production code of one cluster's nodes reports, such as an applied entry. Each
+/// fact goes to the listeners and is checked against the contracts. The first breach is recorded.
 pub fn begin(machines: Vec<NodeId>) {
     FACTS.set(Facts {
         machines,
@@ -83,6 +84,7 @@ impl Facts {
             }
             Fact::Delivered { slot, sequence } => _ = self.delivered.insert((slot, sequence)),
             Fact::Called { service, body } => observations::count_peer_call(service, body),
+            // An outbox may acknowledge only a message that was delivered, unless the simulator has planted its loss.
             Fact::Acknowledged { slot, sequence } => {
                 let id = MessageId {
                     source_slot: slot,

@@ -93,7 +93,8 @@ pub fn check(events: &[HistoryEvent]) -> Result<(), String> {
         }
 
         walk.event_time = time(event);
-        // An id is free when its holder ends, which may be written after the commands of a task that was running then.
+        // Open timers and activities must have distinct ids. But a task may reuse an id whose holder has ended, and
+        // that buffered end is written after the task's commands. So ids are checked only once those events are past.
         if event.event_type() == EventType::WorkflowTaskScheduled
             || walk.event_time > walk.completed_at
             || expected == events.len() as i64

@@ -47,6 +47,7 @@ pub(crate) fn check(acknowledged: &[String], refused: &[String], histories: &[Ve
                 Some(Event::SignalExternalWorkflowExecutionFailedEventAttributes(attributes)) => {
                     failed.extend(sent.get(&attributes.initiated_event_id).copied());
                 }
+                // This workload asks only for children whose workflow id is taken, so none may start.
                 Some(Event::ChildWorkflowExecutionStartedEventAttributes(attributes)) => {
                     let detail = format!(
                         "{:?} started as a child, and its id was taken",

@@ -152,7 +152,8 @@ struct Attempt<T> {
 
 /// Tries `operation` on copies of `state`, with an I/O error at one access each. `what` names it in messages.
 ///
-/// A try that fails must have written a prefix of the usual batches.
+/// A try that fails must have written a prefix of the batches of an undisturbed try. One that succeeds must have the
+/// same result and the same writes.
 pub(super) fn check<T: PartialEq + Debug>(
     what: &str,
     state: &dyn StateStore,

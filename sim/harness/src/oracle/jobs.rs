@@ -28,8 +28,8 @@ pub struct Job {
 /// Allows for the delay between an event's time, which is that of its proposal, and its commit.
 const MARGIN: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// Compares jobs with the histories. That no run is left out is checked only with `has_clock_readings`: in the cluster
-/// whose clocks were watched.
+/// Checks that each batch job has completed, and compares its counts and signals with the histories. That no run is
+/// left out is checked only with `has_clock_readings`, which says that the simulator has watched this cluster's clocks.
 ///
 /// # Panics
 /// If they differ.
@@ -44,7 +44,8 @@ pub fn check(jobs: &BTreeMap<String, Job>, runs: &[Run], has_clock_readings: boo
             format!("job {id} is {state:?}")
         });
 
-        // A job reports the runs that the engine panics for as failed, and no others.
+        // The simulator may make the engine panic on one workflow. A job may fail on the runs of that one, and no
+        // others.
         let struck = runs
             .iter()
             .filter(|run| has_struck(&run.execution.workflow_id))

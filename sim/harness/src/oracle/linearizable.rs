@@ -113,7 +113,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Searches for an order of all answered operations. If there is none, it returns the largest partial order.
+    /// Searches depth-first for an order of all answered operations that explains their answers. If there is none, it
+    /// returns the largest set of operations that it could place in an order.
     fn run(&self) -> Result<(), Placed> {
         let mut stack = vec![(
             Placed::new(),
@@ -213,13 +214,16 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Whether an operation's answer is right in this state, supposing that the operation changes nothing.
+    /// Whether an operation's answer is right in this state, supposing that the operation changes nothing. The state is
+    /// the workflow id's current run, and whether that is open. All tries of one operation have the same `label`.
     fn is_right(&self, state: State, entry: &Entry) -> bool {
         let is_current = |run_id: &String| {
             state.current.is_some() && state.current == self.index.get(run_id.as_str()).copied()
         };
 
         match (&entry.call, &entry.outcome) {
+            // The server sets a workflow aside if the engine keeps failing on it, which only an injected panic may
+            // cause.
             (_, Outcome::Refused(reason)) if reason.contains("set aside") => {
                 engine_panic::has_struck(&entry.workflow_id)
             }
@@ -373,6 +377,7 @@ impl<'a> Search<'a> {
                 outcome,
             ) => {
                 let begun = |run: usize| self.runs[run].starter.as_ref() == Some(&entry.label);
+                // A new run can replace an open one only if that ends by a termination, whatever its reason (`None`).
                 let is_id_freed = !state.open || self.is_terminated(state, None);
                 if !is_id_freed || !self.allows(state, *conflict, *reuse) {
                     return Vec::new();
@@ -386,6 +391,7 @@ impl<'a> Search<'a> {
                 }
                 self.becomes(state, outcome, begun)
             }
+            // A termination has the operation's label as its reason.
             (Call::Terminate, Outcome::Done | Outcome::Unknown)
                 if self.is_terminated(state, Some(&entry.label)) =>
             {

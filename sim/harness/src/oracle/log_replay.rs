@@ -32,9 +32,10 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The name of an operation, and how many effects it had. I/O errors are tried once for each such case.
 type Case = (&'static str, usize);
 
-/// Replays each group of which some node still has the whole log.
+/// Checks each replica's log as `mainstay data check` would. Then it replays each group of which some node still has
+/// the whole log, and compares the result with that node's rows.
 pub async fn check(nodes: &[&SimNode], groups: u32) {
-    // A node that has just restarted may have the rows of a snapshot, and not yet have removed its mark.
+    // A node that has just restarted may still be installing a snapshot, so wait for that to end.
     let installs = |node: &&SimNode| {
         (0..groups).any(|group| state_follows_history::is_being_replaced(&node.disk.state(), group))
     };
@@ -87,10 +88,11 @@ pub fn whole_log(nodes: &[&SimNode], group: u32) -> Option<BTreeMap<u64, Entry>>
     })
 }
 
-/// What `mainstay data check` would find wrong with a replica's log.
+/// What `mainstay data check` would find wrong with a replica's log or state. `None` if it would find nothing.
 fn offline_problem(disk: &Disk, group: u32) -> Result<Option<String>, StorageError> {
     let log = disk.log();
     let shard = Shard::new(group, disk.state());
+    // `stand` has the log's bounds and its vote.
     let stand = offline::stand(&*log, group)?;
     let applied = offline::applied(shard.applied()?)?;
 
@@ -113,6 +115,9 @@ fn offline_problem(disk: &Disk, group: u32) -> Result<Option<String>, StorageErr
 }
 
 /// Applies a group's log to an empty state, up to the replica's position, and compares the result with the replica.
+///
+/// The first entry of each case, an operation with a number of effects, is also tried under I/O errors. `tried`
+/// collects those cases.
 fn replay(disk: &Disk, group: u32, tried: &mut BTreeSet<Case>) -> Result<(), StorageError> {
     let replica = Shard::new(group, disk.state());
     let Some(position) = replica.applied()? else {
@@ -134,6 +139,7 @@ fn replay(disk: &Disk, group: u32, tried: &mut BTreeSet<Case>) -> Result<(), Sto
         format!("the log of group {group} does not lead to {position:?}")
     });
 
+    // Entries that failed in apply, as a later entry confirms, must be discarded by the replay too.
     let discards: BTreeSet<u64> = entries
         .iter()
         .flat_map(|(_, entry)| confirmed_by(entry))

@@ -85,7 +85,8 @@ fn own_differences<'a>(audits: &'a Audits<'_>) -> impl Iterator<Item = String> +
     })
 }
 
-/// Returns the differences within each node, and those between the tasks that leaders offer and those in queues.
+/// Returns the differences between each node's memory and its rows, and those between the tasks that the leaders of
+/// shards have offered for dispatch and the tasks that the owners of task queues hold.
 fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
     let queued: BTreeSet<_> = audits.iter().flat_map(|(_, audit)| &audit.queued).collect();
     let offered: BTreeSet<_> = audits
@@ -112,7 +113,8 @@ fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
         .collect()
 }
 
-/// Audits the nodes repeatedly, until none of the findings of `find` has been in every audit.
+/// Audits the nodes' memory repeatedly, until none of the findings of `find` has been in every audit. A finding that
+/// lasts until the timeout violates `invariant`.
 pub(super) async fn check(
     nodes: &[SimNode],
     invariant: Invariant,

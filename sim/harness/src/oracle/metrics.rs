@@ -159,6 +159,7 @@ fn mistakes(
         .iter()
         .filter(|(key, _)| key.name() == "approximate_backlog_count")
         .count();
+    // With too many queues, they share their labels, so a single queue's backlog cannot be selected.
     if labelled_queues < LABELLED_QUEUES {
         for (labels, count) in backlogs {
             let of_queue = format!("approximate_backlog_count,{labels}");
@@ -310,6 +311,7 @@ fn check_answers(scrape: &Scrape) {
             "service_errors_entity_not_found"
         };
 
+        // With `#`, a histogram gives its count. So the first number is that of the calls without an error.
         let counted = [
             of("#service_latency") - of("service_error_with_type"),
             of(not_found),

@@ -18,7 +18,8 @@ type Read<T = String> = Result<T, StorageError>;
 
 const SPACES: [ListSpace; 2] = [ListSpace::Open, ListSpace::Closed];
 
-/// Tries the reads of settings, of a split, of a random run, and of a random query.
+/// Tries reads of a shard under injected I/O errors: those of settings, of a split, of a random run, and of a random
+/// query. Each must fail, or return what it does without the error.
 pub(super) fn check(group: u32, shard: &Shard, prng: &mut Prng) -> Read<()> {
     let mut namespaces = Vec::new();
     let mut runs = Vec::new();
@@ -104,7 +105,8 @@ fn settings(shard: &Shard) -> Read {
     ))
 }
 
-/// Reads a run's record, the second half of its history in both directions, and the state of its workflow.
+/// Reads a run's record, the second half of its history in both directions, and the state of its workflow. Returns a
+/// text by which tries with and without an I/O error are compared.
 fn history(shard: &Shard, row: &VisibilityRecord) -> Read {
     let entity = EntityKey {
         namespace_id: row.namespace_id.clone(),
@@ -130,10 +132,11 @@ fn history(shard: &Shard, row: &VisibilityRecord) -> Read {
     ))
 }
 
-/// Reads the rows and counts of a query.
+/// Reads the rows and counts of a query. Returns a text by which tries with and without an I/O error are compared.
 fn list(shard: &Shard, namespace_id: &str, query: &str) -> Read {
     let query = &Query::parse_list(query, &BTreeMap::<String, i32>::new()).expect("it is valid");
     let lists = [shard.lists()];
+    // The planner is told that every index lookup yields one row, so that it reads nothing itself.
     let plan = &query.plan(&mut |_, _| 1);
     let mut rows = Vec::new();
     let mut counts = vec![lists[0].counts(namespace_id, 0..0)?.len()];

@@ -44,11 +44,13 @@ const NEEDED: [&str; 4] = [
 
 type Checked<T = ()> = Result<T, StorageError>;
 
-/// Tries the tools on a copy of a shard, at random rows and entities.
+/// Now and then tries the repair tools on a copy of a sound shard, at random rows and entities. The copy is made by a
+/// salvage, which copies all readable rows into a new store.
 ///
 /// The choices are seeded by the shard's time, so that they leave the run's random numbers alone.
 pub(super) fn check(group: u32, shard: &Shard) -> Checked {
     let mut prng = Prng::new(shard.now()?.unsigned_abs().into());
+    // A shard is skipped while it has discarded an entry that failed in apply, and the leader has not confirmed that.
     if prng.below(ONE_IN) != 0 || !shard.discards()?.unconfirmed.is_empty() {
         return Ok(());
     }
@@ -97,7 +99,8 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
 /// By defect: the kinds of rows in which `mainstay data check` does not notice it.
 pub(crate) type Unnoticed = BTreeMap<&'static str, BTreeSet<&'static str>>;
 
-/// Loses, garbles and damages the first and the last row of each kind, each time in a copy, and checks the copy.
+/// Loses, garbles and damages the first and the last row of each kind, each time in a copy, and audits the copy. A
+/// garbled row has wrong bytes, and a damaged one cannot be read. Returns the kinds for which the audit finds nothing.
 pub(crate) fn check_each_kind_of_row(group: u32, shard: &Shard) -> Checked<Unnoticed> {
     // An export of a running node's state would write its dirty rows past its cache.
     let rows = raw_rows(shard)?;
@@ -229,7 +232,8 @@ fn check_loss(group: u32, sound: &Shard, key: &Bytes) -> Checked {
     Ok(())
 }
 
-/// Takes the steps of `mainstay data repair` for a row that cannot be read. Only the entity that it names may be lost.
+/// Makes the row `key` unreadable, and takes the steps of `mainstay data repair`: it salvages the readable rows into a
+/// new store, and drops the entity that the audit names. Nothing else may be lost.
 fn check_damage(group: u32, sound: &Shard, key: &Bytes) -> Checked {
     let shard = Shard::new(
         group,
@@ -362,7 +366,8 @@ impl Item {
     }
 }
 
-/// Returns all items of a shard.
+/// Returns the rows, tasks, timers and list rows of a shard, each with its entity, for comparisons before and after a
+/// repair.
 fn items(shard: &Shard) -> Checked<BTreeSet<Item>> {
     let mut all = BTreeSet::new();
     let mut add = |kind: &str, value, namespace_id, workflow_id, run_id| {
@@ -494,6 +499,7 @@ fn check_removal(
         }
         .encode_to_vec()
         .into();
+        // The entry is not in the log, so it gets an index beyond those of a simulation.
         let index = u64::from(u32::MAX) + space as u64;
         refusal = shard
             .apply(&[(index, entry)], Bytes::new())?
@@ -515,6 +521,7 @@ fn check_removal(
         return Ok(());
     }
 
+    // A drop removes the whole entity, and so does the removal of a schedule or a batch job. Others concern one run.
     let is_whole = op.is_none() || matches!(space, ListSpace::Schedules | ListSpace::Batches);
     let is_meant = |item: &Item| item.entity == entity && (is_whole || item.run_id == row.run_id);
     // A terminated run only leaves the list of open runs.

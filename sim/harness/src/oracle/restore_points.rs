@@ -55,6 +55,7 @@ impl Committed {
     pub fn check(&self, archivers: &Archivers, apart_ns: i64) {
         let samples = lock(&self.0);
         for point in archivers.points() {
+            // An entry that fails in apply is discarded, and the leader confirms that by a later entry, its verdict.
             let undecided = point
                 .groups
                 .iter()

@@ -43,7 +43,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Reads a history.
+    /// Decodes a run's history, and derives the reset that made it, the identity that started it, and how it has ended.
     #[must_use]
     pub fn of(execution: WorkflowExecution, raw: Vec<Bytes>) -> Self {
         let events = decode(Some(&RawHistory {

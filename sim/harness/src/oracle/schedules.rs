@@ -135,7 +135,8 @@ fn must(holds: bool, detail: impl FnOnce() -> String) {
     ensure(holds, Invariant::SchedulesActOnce, detail);
 }
 
-/// An action's run begins no earlier than its time, by the servers' own clocks.
+/// Checks that an action's run begins no earlier than its scheduled `time`, by the servers' own clocks. `apart` is the
+/// largest skew between two of them.
 fn check_not_early(run: &Run, time: &str, apart: Duration) {
     let began = run
         .events

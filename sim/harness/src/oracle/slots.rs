@@ -36,7 +36,8 @@ pub fn table(disk: &Disk, shards: u32) -> Placement {
     )
 }
 
-/// Compares the table of a node that is at rest with its shards' rows.
+/// Compares the slot table of a node that is at rest, which assigns each slot to a shard, with what its shards serve
+/// and store. `shards` is the number of shards before any split.
 ///
 /// # Panics
 /// If they differ.

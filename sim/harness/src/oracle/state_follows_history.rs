@@ -116,6 +116,7 @@ pub fn check_restore_point(state: &Arc<dyn StateStore>, table: &Placement) {
         all.namespaces.extend(store.namespaces);
     }
 
+    // Only the problems that span shards are new here. `check_shards` has checked all others.
     let problems = rebuild::check_all(&all).into_iter();
     let problems: Vec<String> = problems
         .filter(|problem| ELSEWHERE.iter().any(|end| problem.ends_with(end)))
@@ -127,13 +128,15 @@ pub fn check_restore_point(state: &Arc<dyn StateStore>, table: &Placement) {
     );
 }
 
-/// Checks one shard at any entry, and returns its rows. It returns `None` without a check in the middle of a split.
+/// Checks one shard's rows against its histories, at any entry of its log, and returns the rows. It returns `None`
+/// without a check in the middle of a split. `when` names the moment in messages.
 pub(super) fn check_shard(group: u32, shard: &Shard, when: &str) -> Option<MemStore> {
     shard
         .serving()
         .ok()
         .filter(|serving| !serving.is_splitting())?;
 
+    // Problems are excused if another shard may have the missing message, or if the simulator has made it get lost.
     let (store, mut problems) = load(shard);
     let planted = problems_of_planted_losses(&store);
     problems.extend(
@@ -156,8 +159,8 @@ pub(super) fn check_shard(group: u32, shard: &Shard, when: &str) -> Option<MemSt
     Some(store)
 }
 
-/// Returns what the rows show of each start of a child that a leader was made to lose. Its parent lacks the message
-/// until an operator repairs it, which [`check`] demands at the end.
+/// Returns the problems that are expected because the simulator has made a leader lose the message that starts a child.
+/// The parent lacks that message until an operator repairs it, which [`check`] demands at the end.
 fn problems_of_planted_losses(store: &MemStore) -> Vec<String> {
     let mut problems = Vec::new();
     if !outbox_mistakes::has_hit_any() {

@@ -65,8 +65,9 @@ pub fn attempt_begins(
         return;
     };
 
-    // The heartbeat's time is true time. The servers' time may run a tenth slower while it goes back to a corrected
-    // clock, and a shard's stands still after a leader whose clock was ahead by too little to be outvoted.
+    // The heartbeat was timed in true time, and the servers' time may have advanced less. It runs up to a tenth slower
+    // while it returns to a corrected clock. A shard's time also stands still after a leader whose clock was ahead, but
+    // by too little for the other nodes to outvote it.
     let trusted_jump = ledger.promises().tolerance.saturating_sub(TOLERANCE);
     let heartbeat_after = (previous.heartbeat_after * 9 / 10).saturating_sub(trusted_jump);
     let heartbeat_deadline = previous
@@ -204,6 +205,8 @@ pub fn check_timers(timeline: &Timeline, nodes: usize, runs: &[Run]) {
             let due = server_time::latest(due.as_nanos() as i64);
             let late = due..server_time::earliest(since_epoch(fired.event_time).as_nanos() as i64);
 
+            // A timer may be late only for a bounded time while a healthy majority is connected, and has a limit of its
+            // own if all faults ended well before it was due.
             let with_majority = timeline.longest(&late, |period| {
                 period.has_majority(nodes) && !period.is_slow()
             });

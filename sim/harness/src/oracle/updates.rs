@@ -79,7 +79,8 @@ pub fn check(ledger: &Ledger, runs: &[Run]) {
                     && !matches!(completed, Some(Ok(_)))
             }
             Told::Rejected => recorded.is_none_or(|recorded| recorded.accepted == 0),
-            // Scripted workers answer all that they are sent, but do not look for updates in histories.
+            // A reset brought the update back, and a worker completed a task without answering it. That happens because
+            // scripted workers answer the updates that they are sent, but do not look for any in histories.
             Told::PassedOver => recorded.is_some_and(|recorded| recorded.admitted),
         };
         must(holds, || {

@@ -32,6 +32,7 @@ pub fn check(
 
     for GroupStatus { group, voters, .. } in leaders(status)? {
         let group = *group;
+        // `fenced` is the reason why a replica is quarantined, and is empty for a sound one.
         let usable = status.nodes.iter().filter(|node| {
             node.member
                 .as_ref()

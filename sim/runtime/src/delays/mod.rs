@@ -282,18 +282,21 @@ impl Gate {
             self.sleep = None;
         }
 
-        // Rows that were charged before this poll belong to tasks without a gate.
+        // Rows that a poll reads or writes cost simulated time, which passes before the next poll. Rows that were
+        // counted before this poll belong to tasks without a gate.
         ROWS.set(0);
         let result = future.poll(context);
         self.note_rows(ROWS.take());
 
+        // A fault may have asked during the poll that this task hangs.
         if let Some(until) = HANG_UNTIL.take() {
             self.sleep = Some(Sleep::exact(until.saturating_sub(trace::now())));
         }
         result
     }
 
-    /// Decides how long the task waits before this poll, and records that.
+    /// Decides how long the task waits before this poll, and records that. `None` if it need not wait. `place`
+    /// identifies the function whose future was spawned.
     fn begin_delay(&mut self, place: usize) -> Option<Duration> {
         INJECTOR.with_borrow_mut(|injector| {
             let injector = injector.as_mut()?;
@@ -303,7 +306,9 @@ impl Gate {
                 return None;
             }
 
-            // The task waits for the rows of its last poll, or for a drawn delay if that is longer.
+            // The task waits until the rows that its last poll touched are paid for, or for a random delay if that is
+            // longer. A token bucket, which is full again at `refilled_at`, limits the share of its time that random
+            // delays take.
             let mut delay = self.busy_until.saturating_sub(now);
             let share = injector.plan.time_share;
             let has_tokens =

@@ -172,6 +172,7 @@ impl Stream {
 }
 
 impl AsyncRead for Stream {
+    /// Reads the data that has arrived by the simulated time, and records it in the trace.
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -186,6 +187,7 @@ impl AsyncRead for Stream {
                 Arrival::Finish => trace::wire(self.local, self.peer, Way::Closed, &[]),
                 Arrival::Reset => return Poll::Ready(Err(ErrorKind::ConnectionReset.into())),
                 Arrival::Pending(None) => return Poll::Pending,
+                // A segment is in transit, and arrives after `wait`.
                 Arrival::Pending(Some(wait)) => {
                     let timer = self.timer.get_or_insert_with(|| Sleep::exact(wait));
                     ready!(Pin::new(timer).poll(context));
@@ -201,6 +203,7 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
+    /// Sends as many bytes as the buffer has room for, or a random part of them, and records them in the trace.
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -25,7 +25,7 @@ fn used_or_expired() -> Problem {
     )
 }
 
-/// The confirmation page, which names the user.
+/// The confirmation page of a one-time login link, which names the user. It does not consume the link.
 pub async fn confirm(
     State(ui): State<Arc<Ui>>,
     context: RequestContext,
@@ -87,7 +87,8 @@ pub async fn by_link(
     )))
 }
 
-/// A session for the link's creator, with the roles held at that time; for an API key, with the key's current roles.
+/// Begins a session for the creator of a login link. It has the roles that the creator had when the link was made, or
+/// the key's current roles if the creator used a stored API key.
 fn session(auth: &dyn AuthBackend, link: &LoginLink) -> Result<Session, Problem> {
     let caller = mainstay_access::Caller {
         kind: kind_of(&link.kind),

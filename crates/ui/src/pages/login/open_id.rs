@@ -128,6 +128,7 @@ pub async fn finish_login(
     let session =
         Session::begin(&caller, csrf_token.0, now()).with_display_name(display_name(&claims));
     let mut response = start_session(&ui, &host, &session, &pending.to).await?;
+    // A lifetime of 0 deletes the cookie of the finished login.
     sessions::set(auth, response.headers_mut(), &cookie_name, "", Some(0));
     Ok(response)
 }

@@ -14,7 +14,8 @@ use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 use crate::timeline::Timeline;
 
-/// Renders the read-only page. It fails with "not found" if archival does not have the run either.
+/// Renders the read-only page of an archived run, oldest events first. It fails with "not found" if archival does not
+/// have the run either.
 pub async fn page(
     ui: &Ui,
     run_ref: &RunRef,
@@ -30,6 +31,7 @@ pub async fn page(
         false,
     )
     .await?;
+    // An archived run cannot be described, so the timeline has no pending activities and `Head` no description.
     let until = history.events.last().map_or(0, |event| event.at);
     let timeline =
         super::render_timeline(ui, Timeline::of(&history.events, &[], until), params).await;

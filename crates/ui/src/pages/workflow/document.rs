@@ -81,7 +81,8 @@ impl DocumentRun {
     }
 }
 
-/// The document's only page: its single run, the run that the URL selects, or all runs side by side.
+/// The only page of a document, which is a history file or a test report that is shown without a cluster. It has the
+/// single run, the run that the URL selects, or all runs side by side.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Query(params): Query<PageQuery>,

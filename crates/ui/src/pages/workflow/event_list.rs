@@ -39,6 +39,10 @@ impl EventList<'_> {
         self.address.to_owned() + &parameters(&params.pairs()) + "#history"
     }
 
+    /// Renders the page of events in the chosen view, with links for view, order, download and paging.
+    ///
+    /// An empty view is the compact one, and an empty order is oldest first. `reset` is `None` for an archived run and
+    /// for a file, which cannot be listed newest first.
     pub fn markup(&self) -> Markup {
         let view = match self.params.view.as_str() {
             candidate @ ("full" | "json") => candidate,
@@ -93,7 +97,8 @@ impl EventList<'_> {
         }
     }
 
-    /// The row of a group, which expands to its events. `first` is the group's earliest event.
+    /// The row of a group, such as all events of one activity, which expands to its events. `first` is the earliest
+    /// one.
     fn group(&self, first: &Event, group: &[&Event]) -> Markup {
         let last = group
             .iter()

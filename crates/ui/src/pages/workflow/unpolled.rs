@@ -31,7 +31,7 @@ impl UnpolledQueues {
         namespace: &str,
         described: &DescribeWorkflowExecutionResponse,
     ) -> Self {
-        // In a held cluster the hold is the reason, and the banner says so.
+        // A cluster that is held after a restore runs no tasks, with or without pollers. Its banner already says so.
         if ui.api.is_held() {
             return Self::default();
         }

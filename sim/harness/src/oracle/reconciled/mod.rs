@@ -35,18 +35,21 @@ pub(crate) struct Surviving {
 }
 
 impl Surviving {
-    /// Adds a group. Its `state` has the rows before the `entries`, each of which comes with the position after it.
+    /// Adds a group, by applying its surviving log. Its `state` has the rows before the `entries`, each of which comes
+    /// with the position after it.
     pub(crate) fn add(
         &mut self,
         group: u32,
         state: Arc<dyn StateStore>,
         entries: &[(Entry, Bytes)],
     ) {
+        // Entries that delete the rows which a split has handed off are left out, so those rows stay for comparisons.
         let commands: Vec<(u64, Bytes)> = entries
             .iter()
             .filter_map(|(entry, _)| Some((entry.index, entry.data.clone()?)))
             .filter(|(_, command)| dropped_for(command).is_none())
             .collect();
+        // Entries that failed in apply, as a later entry confirms, must be discarded here too.
         let discarded = commands
             .iter()
             .flat_map(|(_, command)| confirmed_by(command));
@@ -113,8 +116,10 @@ pub(crate) fn table_of(remains: &SurvivingReplicas, first_shards: u32) -> Placem
     Placement::of(first_shards, &splits.expect("memory can be read"))
 }
 
-/// Checks the groups before their workflows are reconciled: each slot has one shard, with exactly the latest rows that
-/// have survived, and each split can go on.
+/// Checks the groups that were recovered after a quorum loss, before their workflows are reconciled: each slot has one
+/// shard, with exactly the latest rows that have survived, and each split can go on.
+///
+/// `surviving` is the oracle's own replay of the surviving logs, and `remains` is what the recovery has made of them.
 ///
 /// # Panics
 /// If that is not so.
@@ -218,7 +223,8 @@ fn check_rows(
     }
 }
 
-/// Checks that the table and the two shards of a split are in the same phase.
+/// Checks that the slot table and the two shards of a split are in the same phase after a recovery. The source hands
+/// slots to the target, and the split is published once the table names the target for them.
 fn check_split(
     surviving: &Surviving,
     remains: &SurvivingReplicas,
@@ -281,8 +287,10 @@ fn check_split(
     }
 }
 
-/// Checks the time up to which a filled target counts as complete, which tells a lost workflow from a deleted one. If
-/// it is too late, a lost workflow does not begin again. If it is too early, a deleted one does.
+/// Checks a split's target that a recovery has filled from the source, because its own rows were lost.
+///
+/// The time up to which it counts as complete tells a lost workflow from a deleted one. If that is too late, a lost
+/// workflow does not begin again. If it is too early, a deleted one does.
 fn check_end_of_filled_target(
     surviving: &Surviving,
     remains: &SurvivingReplicas,

@@ -261,7 +261,8 @@ impl Operations {
             .find(|candidate| candidate.name == *endpoint))
     }
 
-    /// Whether a pending operation ends without an operator, if the workers do their part.
+    /// Whether a pending Nexus operation ends without an operator's help, if the workers do their part: a callback is
+    /// under way or waits for a handler that will end, or the start is yet to reach a handler in this cluster.
     fn goes_on(&self, key: &Key) -> bool {
         let pending = &self.pending[key];
         let callbacks = self.callbacks_of(key);
@@ -286,10 +287,11 @@ impl Operations {
         is_unstarted && callbacks.is_empty() && !is_external
     }
 
-    /// Checks `remains` after their reconciliation. These operations were read before it.
+    /// Checks the Nexus operations in `remains`, the recovered replicas, after their reconciliation. `self` was read
+    /// before it. `findings` name the operations that the operator is told of.
     ///
     /// # Panics
-    /// If an operation hangs unnamed, a repair does harm, or the operator is misinformed.
+    /// If an operation hangs and no finding names it, a repair does harm, or the operator is misinformed.
     pub(crate) fn check_reconciled(
         &self,
         surviving: &Surviving,
@@ -369,7 +371,8 @@ impl Check<'_> {
         });
     }
 
-    /// Checks that an operation which was pending goes on or is named, and that its repair was needed and reported.
+    /// Checks that a Nexus operation which was pending before the reconciliation goes on, or else is reported to the
+    /// operator as undecided. A repair of it must have been needed, and must be reported.
     fn check_pending_operation(&self, key: &Key) {
         let verdict = self.verdicts.get(key).copied();
         self.require(
@@ -455,7 +458,8 @@ impl Check<'_> {
             "the replicas of two releases would diverge",
         );
 
-        // The caller has one event with the answer already.
+        // If the cancellation was accepted before, the caller's history has that answer already. It must then be
+        // marked as repeated, so that it gets no second event.
         let mut cancellation = after.record.cancellation.iter();
         let is_silent = cancellation.any(|cancellation| cancellation.is_repeated);
         let is_answered_once = is_silent || !before.is_cancellation_accepted();
@@ -503,6 +507,7 @@ impl Check<'_> {
             self.require(key, !has_run, "a handler that has survived runs twice");
         }
 
+        // The handler counts as deleted, and not as lost, if the surviving log goes on long enough after its start.
         // An activity has a slot of its own.
         let activity_id = mainstay_base::EntityKind::Activity.entity_id(token);
         let may_be_lost = [token, &activity_id].into_iter().any(|entity_id| {
@@ -522,6 +527,8 @@ impl Check<'_> {
         let group = self.table.group_of(slot) as usize;
         let end_ns = self.remains.groups[group].end_ns.max(complete_until_ns);
 
+        // These callbacks are for operations that their caller does not know. Unless the caller's log goes on well past
+        // their registration, the operation counts as lost and needs a finding.
         let mut unknown = callbacks
             .iter()
             .filter(|callback| !self.is_known(&callback.operation));

@@ -34,8 +34,9 @@ const SECOND_NS: i64 = 1_000_000_000;
 /// and tell a deletion from a loss.
 const ORDER_IS_CERTAIN_NS: i64 = 301 * SECOND_NS;
 
-/// Reconciles the workflows of `remains`, and checks the result. `deleted` names the workflows that clients tried to
-/// delete.
+/// Reconciles the workflows of `remains`, the replicas recovered after a quorum loss, and checks the repairs that this
+/// makes between parents, children and schedules. Returns the report to the operator. `deleted` names the workflows
+/// that clients tried to delete.
 ///
 /// # Panics
 /// If something would wait for ever, or a repair does harm.
@@ -103,10 +104,11 @@ fn messages_of_held_namespaces(shards: &[Shard]) -> Vec<EntityMessage> {
     messages
 }
 
-/// Checks that no receiver remembers a sequence number that its sender will use next.
+/// Checks that no shard remembers, as a receiver of messages between shards, a sequence number that the sender will use
+/// next. `last_used` has the last log index from which each group has made sequence numbers.
 ///
-/// A sender uses the sequences behind the end of its log again, for other messages. A receiver that still had an
-/// outcome of such a sequence, or a low-water mark above it, would not execute them.
+/// A sender that has lost the end of its log uses those numbers again, for other messages. A receiver would take them
+/// for duplicates if it still had an outcome of such a number, or a low-water mark above it.
 fn check_nothing_is_remembered(shards: &[Shard], table: &Placement, last_used: &[u64]) {
     let first_free = |slot: u16| {
         (last_used[table.group_of(slot) as usize] + 1) * (last_sequence_of_entry(0) + 1)
@@ -324,6 +326,7 @@ impl Check<'_> {
 
     /// A child ends with its parent or outlives it, as its policy says.
     fn check_child_of_closed_run(&self, parent: &RunRows, child: &ChildRecord) {
+        // After a reset, a later run of the parent may be responsible for the child.
         if self.is_handed_on(parent, child) {
             return;
         }
@@ -417,8 +420,9 @@ impl Check<'_> {
         })
     }
 
-    /// A child is an orphan exactly if its parent has forgotten that it asked for it. Without the mark the parent would
-    /// start it a second time, or fail to. With a wrong one, an operator would end it.
+    /// Checks that a child is marked and reported as an orphan exactly if its parent has forgotten that it asked for
+    /// it. Without the mark the parent would start it a second time, or fail to. With a wrong one, an operator would
+    /// end it.
     fn check_orphan_mark(&self, child: &RunRows) {
         let details = &child.details;
         let asks_for_it = |parent: &RunRows| {
@@ -436,6 +440,8 @@ impl Check<'_> {
                 .get(&details.parent_run_id)
                 .is_some_and(asks_for_it);
 
+        // A parent cannot have lost the child if its surviving log goes on well past the child's start, or if both are
+        // in one shard.
         let first_run = self.after.runs.get(&details.first_execution_run_id);
         let is_old = first_run.is_some_and(|first| {
             self.has_survived_since(&details.parent_workflow_id, first.record.start_ns)
@@ -459,7 +465,8 @@ impl Check<'_> {
         });
     }
 
-    /// A child gets its first workflow task once its parent has recorded the start or has closed, and not before.
+    /// Checks that a child is released, which lets it have its first workflow task, once its parent has recorded the
+    /// start or has closed, and not before. An orphan, which its parent has forgotten, must go on waiting.
     fn check_release(&self, child: &RunRows) {
         if child.record.awaits_parent {
             let will_be_told = self.after.has_message_to(&child.workflow_id, |body| {
@@ -591,12 +598,13 @@ impl Check<'_> {
         self.after.runs.values().filter(is_its_run).collect()
     }
 
-    /// A child begins again only if it is lost, and its work is still wanted.
+    /// Whether a repair may start a child again: only if it is lost, and its work is still wanted.
     fn may_start_child(&self, message: &EntityMessage) -> bool {
         let Some((parent, child)) = self.sender_of(message) else {
             return false;
         };
 
+        // If the child's surviving log goes on well past its start, a missing child was deleted and not lost.
         let started = self.after.event(parent, child.started_event_id);
         let was_deleted = started
             .and_then(|event| event.event_time)
@@ -617,7 +625,8 @@ impl Check<'_> {
         is_lost && is_wanted
     }
 
-    /// A child is stopped only by a parent whose end does that, and not once more after a client has revived it.
+    /// Whether a repair may stop a child: only for a closed parent whose end does that, and not once more after a
+    /// client has revived the child.
     fn may_close_child(&self, message: &EntityMessage) -> bool {
         let Some((parent, child)) = self.sender_of(message) else {
             return false;
@@ -644,8 +653,8 @@ impl Check<'_> {
             && !has_got_request
     }
 
-    /// The workflow of an action begins again only if it is lost, and the schedule has not heard of its end. It reports
-    /// to the schedule, and gets the last result, only if it did so the first time.
+    /// Whether a repair may start the workflow of a schedule's action again: only if it is lost, and the schedule has
+    /// not heard of its end. It must report to the schedule (`start.by`) exactly if the schedule waits for it.
     fn may_start_action(&self, message: &EntityMessage, start: &StartScheduled) -> bool {
         let mut schedules = self.after.schedules.iter();
         let schedule = schedules

@@ -125,7 +125,11 @@ struct Committed {
 }
 
 impl Committed {
-    /// Records that a replica has applied its group's log up to `index`, and checks what that has changed.
+    /// Records that a replica has applied its group's log up to `index`, and checks the splits against its new state.
+    ///
+    /// In a split, the source freezes some slots, a new shard copies their rows and begins to serve them (it has
+    /// *arrived*), and the source drops them. Returns whether such a copy was compared too, or at most the order of
+    /// steps. An error describes the offence.
     fn follow(
         &mut self,
         node: usize,
@@ -231,7 +235,10 @@ impl Committed {
         left.any(|left| left.target != group && !self.arrived.contains(&left.target))
     }
 
-    /// Reads the frozen rows of each replica once, and again while it has a discard without a verdict.
+    /// Keeps the rows that a replica of a split's source has frozen, to compare the new shard's copy with them later.
+    ///
+    /// Each replica is read once. It is read again while it has discarded an entry that the leader has not confirmed,
+    /// since it may then lack an acknowledged entry.
     fn keep_frozen_rows(
         &mut self,
         node: usize,

@@ -39,8 +39,10 @@ fn may_follow(earlier: &SplitRecord, later: &SplitRecord) -> bool {
     identity(earlier) == identity(later) && keeps_commit && keeps_digest && goes_forward
 }
 
-/// Checks that no group has taken a step before the one that it depends on. `may_drop` says that no list is read by the
-/// old table any more.
+/// Checks that no group has taken a step of a split before the one that it depends on, and returns the first offence.
+///
+/// The source freezes the slots, the split is committed, the target serves them, the slot table is published, and the
+/// source drops its rows. `may_drop` says that no list is read by the old table any more.
 pub(super) fn check_shards(
     split: &SplitRecord,
     source: &SlotsRecord,

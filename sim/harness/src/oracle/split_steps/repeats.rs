@@ -76,7 +76,7 @@ impl Repeats {
 }
 
 impl GroupSteps {
-    /// Collects the steps up to this index. Returns whether there are new ones.
+    /// Collects the steps of splits from a group's log, up to this index. Returns whether there are new ones.
     fn read_log(&mut self, disk: &Disk, group: u32, index: u64) -> bool {
         let first = self.read.map_or(index, |read| read + 1);
         if first > index {
@@ -186,7 +186,8 @@ impl Records {
     }
 }
 
-/// Applies the steps to a copy of a replica that is at `index`, and describes the first change.
+/// Applies earlier steps of splits once more, to a copy of a replica that is at `index`. They must change nothing, so
+/// it returns a description of the first change, or `None`. Steps that may rightly still act are skipped.
 fn find_change(
     replica: &Shard,
     group: u32,

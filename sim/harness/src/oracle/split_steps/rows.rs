@@ -82,6 +82,8 @@ impl Contents {
         (self.owned != later.owned).then(|| difference(&self.owned, &later.owned))
     }
 
+    /// Reads the rows of a replica that concern a split: those of `slots` as `owned`, and those that belong to no slot
+    /// as `shared`. Rows that the simulator has planted are left out.
     fn read(shard: &Shard, group: u32, slots: Range<u32>) -> Result<Self, StorageError> {
         let (store, ..) = shard.range();
         let prefix = group.to_be_bytes();
@@ -163,6 +165,7 @@ pub(super) fn check_copy(
     let Some(source) = earliest(frozen) else {
         return Ok(());
     };
+    // The sequence numbers of messages are made from log indexes, and the new shard must not reuse its source's.
     if slots.sequence_base < source.sequence_index {
         return Err(format!(
             "its sequences go on after index {}, and its source has used {}",
@@ -210,8 +213,8 @@ fn difference(frozen: &Rows, copy: &Rows) -> String {
     Vec::from_iter(described).join("; ")
 }
 
-/// A shard can still recognise each command and message that the source has applied, and knows the namespaces of its
-/// workflows.
+/// Checks that a shard (`later`) can still recognise each command and message that the `source` of a split has applied,
+/// and knows the namespaces of its workflows.
 fn check_shared(source: &Contents, later: &Contents) -> Result<(), String> {
     let listed = later.owned.range(vec![LIST]..vec![LIST + 1]);
     let used_namespaces: BTreeSet<String> = listed
@@ -228,12 +231,14 @@ fn check_shared(source: &Contents, later: &Contents) -> Result<(), String> {
                 !used_namespaces.contains(&old.id)
                     || kept_row.and_then(namespace).is_some_and(is_as_new)
             }
+            // A message's outcome may go once the low-water mark of its sender's slot has passed its sequence number.
             [MESSAGE_OUTCOME, high, low, ref sequence @ ..] => {
                 let mark = later.shared.get(&vec![LOW_WATER_MARK, high, low]);
                 kept_row.is_some() || mark.is_some_and(|mark| number(mark) > number(sequence))
             }
             [LOW_WATER_MARK, ..] => kept_row.is_some_and(|mark| number(mark) >= number(value)),
-            // The id of a command begins with its time.
+            // This is a command's outcome, which may go once it is old enough. The id of a command begins with its
+            // time.
             _ => kept_row.is_some() || (number(&key[1..]) as i64) < later.now_ns - KEPT_NS,
         };
 
