@@ -61,6 +61,8 @@ const ROOTS: [&str; 6] = [
     "health/v1/health.proto",
 ];
 
+/// Compiles the proto files, and writes to `OUT_DIR` the messages and clients, the descriptors for gRPC reflection,
+/// the `NamespaceRequest` implementations and the schema table of `wire`.
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed={OWN_PROTOS}");
     // The manifest pins the version of Temporal's files.

@@ -213,8 +213,11 @@ pub fn sum(verdicts: &[Verdict<'_>]) -> Vec<Grant> {
     all
 }
 
-/// The captures of each way in which all tests hold. The error is for a rule that only a claim that is unverified or
-/// left out keeps from applying.
+/// Matches a rule's tests against a token's claims. Returns the captures of each way in which all tests hold, so
+/// nothing if the rule does not apply.
+///
+/// The error is a remark for the user: the rule might apply, but one of its claims is marked by the identity provider
+/// as unverified or as left out of the token.
 fn match_claims(tests: &[(String, Test)], claims: &Claims) -> Result<Vec<Captures>, String> {
     let mut obstacle = None;
     let matches = conjunction(tests.iter().map(|(path, test)| {
@@ -232,7 +235,7 @@ fn match_claims(tests: &[(String, Test)], claims: &Claims) -> Result<Vec<Capture
             .unwrap_or_default()
     }));
 
-    // With an obstacle, no match is ever returned.
+    // An obstacle is reported only if the tests hold otherwise. In neither case is a match returned.
     match obstacle {
         Some(why) if !matches.is_empty() => Err(why),
         _ => Ok(matches),

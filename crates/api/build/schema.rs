@@ -13,7 +13,7 @@ const ANY: &str = ".google.protobuf.Any";
 /// Messages by their full names, which begin with a dot as in descriptors. Each with its package.
 type Messages<'a> = BTreeMap<String, (&'a str, &'a DescriptorProto)>;
 
-/// The source of `MESSAGES`, sorted by package and name.
+/// Generates the Rust source of `MESSAGES`, which has the schema of every message, sorted by package and name.
 pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let mut messages = Messages::new();
     for file in &set.file {
@@ -33,7 +33,8 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let requests: BTreeSet<&str> = methods.map(|method| method.input_type()).collect();
     let holders = failure_holders(&messages);
 
-    // A field names its message type by that type's index in the sorted table.
+    // A field names its message type by that type's index in the sorted table. A full name is `.PACKAGE.NAME`, so the
+    // name begins after the package and two dots.
     let mut sorted: Vec<_> = messages
         .iter()
         .map(|(full_name, (package, message))| {

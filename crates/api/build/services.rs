@@ -15,6 +15,7 @@ pub struct Generator {
 }
 
 impl ServiceGenerator for Generator {
+    /// Appends to `text` the source of a service's client, and of the codecs of its messages.
     fn generate(&mut self, service: Service, text: &mut String) {
         let mut methods = String::new();
         for method in &service.methods {
@@ -26,6 +27,7 @@ impl ServiceGenerator for Generator {
                 (&method.input_proto_type, request),
                 (&method.output_proto_type, response),
             ] {
+                // Methods may share a message, whose codec must be generated only once.
                 if self.messages.insert(proto_name.clone()) {
                     *text += &format!("crate::grpc::codec!({message});\n");
                 }

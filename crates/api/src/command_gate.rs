@@ -78,6 +78,10 @@ pub enum Verdict {
 
 impl Condition {
     /// What becomes of a command of this kind while the condition holds.
+    ///
+    /// The columns are the variants of [`CommandKind`], in their order. `Entry` refuses a command only where it enters,
+    /// so one that has entered before can finish. `Refuse` makes the leader refuse it too. `Wait` delays it until the
+    /// condition ends.
     #[must_use]
     #[rustfmt::skip]
     pub const fn verdict(self, kind: CommandKind) -> Verdict {
@@ -93,7 +97,7 @@ impl Condition {
             Self::LeaseExpired =>         [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
             Self::MetadataBehind =>       [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
             Self::PromotionUnchecked =>   [Entry,  Entry,  Entry,   Entry,  Entry,  Entry,  Entry,  Run,    Run,    Run],
-            // Operators can already say what must not resume.
+            // A restored cluster is held until an operator releases it. Operators can already say what must not resume.
             Self::Restored =>             [Entry,  Entry,  Entry,   Run,    Run,    Entry,  Entry,  Run,    Run,    Run],
             Self::NamespaceHeld =>        [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
             Self::SlotFrozen =>           [Wait,   Wait,   Wait,    Wait,   Wait,   Wait,   Wait,   Run,    Run,    Run],

@@ -40,7 +40,8 @@ impl Entry {
         }
     }
 
-    /// The entry under these limits. What is a default takes no bytes.
+    /// Stores the limits in this log entry, so that every replica applies it under the same ones. A default is stored
+    /// as 0, which takes no bytes in the encoding.
     #[must_use]
     pub fn with_limits(mut self, limits: &Limits) -> Self {
         let default = Limits::default();
@@ -67,6 +68,7 @@ impl Entry {
         } else {
             limits.blob_size
         };
+        // In these four limits, 0 stands for the default already.
         self.transaction_size_max = limits.transaction_size;
         self.task_timeout_ns = limits.task_timeout_ns;
         self.operation_timeout_ns = limits.operation_timeout_ns;

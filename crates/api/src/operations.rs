@@ -104,6 +104,13 @@ fn shard(level: u32, metric: &'static str, store_metric: &'static str) -> OpSpec
     }
 }
 
+/// Describes an operation of the log. `engine` and `shard` name the crate that handles it. Their arguments are the
+/// first feature level that has it, and its labels in the `service_*` and in the `persistence_*` metrics.
+///
+/// - `new_work`: admission control may delay or reject it.
+/// - `creating`: it can create an entity, which a deleted namespace refuses.
+/// - `idempotent`: applying it twice changes nothing, so a retry needs no command id.
+/// - `kind`: its column in the table of `command_gate`, which says when it may run. The default is `Work`.
 #[rustfmt::skip]
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn row(op: &Op) -> OpSpec {
@@ -128,7 +135,7 @@ fn row(op: &Op) -> OpSpec {
         Op::StartWorkflowTask(_) => engine(FIRST, "RecordWorkflowTaskStarted", UPDATE).idempotent().kind(Dispatch),
         Op::CompleteWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskCompleted", UPDATE).kind(Report),
         Op::FailWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskFailed", UPDATE).kind(Report),
-        // A held cluster dispatches no task, so there it would change nothing that a worker could notice.
+        // A restored cluster dispatches no task until it is released, so there no worker could notice this command.
         Op::ResetSticky(_) => engine(FIRST, "ResetStickyTaskQueue", UPDATE).kind(Report),
         Op::StartActivityTask(_) => engine(FIRST, "RecordActivityTaskStarted", UPDATE).idempotent().kind(Dispatch),
         Op::CompleteActivity(_) => engine(FIRST, "RespondActivityTaskCompleted", UPDATE).kind(Report),
@@ -183,7 +190,8 @@ fn row(op: &Op) -> OpSpec {
         Op::PutArchival(_) => shard(ARCHIVAL, "PutArchival", CLUSTER),
         Op::PutFence(_) => shard(STANDBY_FENCE, "PutFence", CLUSTER).idempotent().kind(Upkeep),
         Op::ConfirmDiscards(_) => shard(FAULT_ISOLATION, "ConfirmDiscards", SHARD).kind(Upkeep),
-        // It stops nothing, and a held cluster cannot show whether the workflow runs again.
+        // Its kind is `Work`: it stops nothing, and a restored cluster that is not released yet cannot show whether
+        // the workflow runs again.
         Op::ResumeWorkflow(_) => shard(FAULT_ISOLATION, "ResumeWorkflow", UPDATE),
         Op::PutReplicas(_) => shard(FIRST, "MoveShard", SHARD).idempotent().kind(Upkeep),
         Op::PutSplit(_) => shard(FIRST, "SplitShard", SHARD).idempotent().kind(Upkeep),

@@ -80,6 +80,7 @@ async fn download(
     let size = object.meta.size;
     let mut pieces = match object.payload {
         GetResultPayload::Stream(pieces) => pieces,
+        // A local file is read in pieces too, so that each has its own timeout.
         GetResultPayload::File(..) => stream::iter((from..size).step_by(FILE_PIECE_BYTES))
             .then(move |start| {
                 store.get_range(name, start..size.min(start + FILE_PIECE_BYTES as u64))
@@ -134,7 +135,8 @@ impl Adapter {
         }
     }
 
-    /// The store that has the archive. Of two, that is the one with the encoded prefix only if it has any objects.
+    /// Returns the store that has the archive. Earlier releases wrote below the percent-encoded form of the prefix. If
+    /// that form differs and has any objects, it is used; otherwise the prefix as it is written. The choice is cached.
     async fn store(&self) -> Result<&dyn ObjectStore, Fault> {
         let Location {
             store,

@@ -19,7 +19,7 @@ struct Settings {
 }
 
 impl Settings {
-    /// The variables are those of Azure's own command.
+    /// Reads the settings from the environment variables that the Azure CLI uses. A key takes precedence over a token.
     fn read(environment: Environment<'_>) -> Result<Self, String> {
         let key = environment.text(&["AZURE_STORAGE_KEY"]);
         let token = environment.text(&["AZURE_STORAGE_SAS_TOKEN"]);

@@ -21,7 +21,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRIES: usize = 2;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Opens the address `scheme://bucket/prefix`. `rest` is the part after `://`.
+/// Opens the address `scheme://bucket/prefix`. `rest` is the part after `://`, and `variable` looks up environment
+/// variables.
 ///
 /// # Errors
 /// A sentence that says what is missing.
@@ -45,7 +46,8 @@ pub(crate) fn open(scheme: &str, rest: &str, variable: Variable<'_>) -> Result<L
         Arc::new(PrefixStore::new(Arc::clone(&bucket), prefix))
     };
 
-    // Policies and lifecycle rules name the prefix as it is written, so that form is preferred.
+    // Policies and lifecycle rules name the prefix as it is written, so that form is preferred. The percent-encoded
+    // form is offered too, since earlier releases wrote their archives there.
     let encoded = Name::from(prefix);
     Ok(match Name::parse(prefix) {
         Ok(literal) if literal != encoded => Location {

@@ -43,6 +43,7 @@ pub(crate) enum Fault {
 }
 
 impl From<Error> for Fault {
+    /// Classifies an error of the object store library. The class decides whether the request is retried.
     fn from(error: Error) -> Self {
         let reason = reason(&error);
 
@@ -55,10 +56,12 @@ impl From<Error> for Fault {
         }
 
         match (&error, status(&error)) {
+            // A missing bucket must not be taken for a missing object.
             (Error::NotFound { .. }, _) if reason != NO_BUCKET => Self::Missing,
             (Error::AlreadyExists { .. } | Error::Precondition { .. }, _) => Self::Conflict(reason),
             (Error::Unauthenticated { .. } | Error::PermissionDenied { .. }, _)
             | (_, Some(401 | 403)) => Self::Denied(reason),
+            // 501 (Not Implemented) is left out, since a retry would get the same answer.
             (_, Some(408 | 429 | 500 | 502..)) => Self::Transient(reason),
             _ if cause::<HttpError>(&error).is_some() => Self::Transient(reason),
             _ => Self::Permanent(reason),

@@ -26,7 +26,7 @@ struct Settings {
 }
 
 impl Settings {
-    /// The variables are those of Google's own libraries.
+    /// Reads the settings from the environment variables that Google's libraries use. An emulator needs no key.
     fn read(environment: Environment<'_>) -> Result<Self, String> {
         let key_file = environment.text(&["GOOGLE_APPLICATION_CREDENTIALS"]);
 

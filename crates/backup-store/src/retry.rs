@@ -57,6 +57,7 @@ impl RetryPolicy {
 
     /// Waits until the request is to be sent again, or returns the fault if it is not.
     pub(crate) async fn wait(&self, attempts: &mut Attempts, fault: Fault) -> Result<(), Fault> {
+        // Until the store has responded once, the address may be wrong, so retries end soon and are not announced.
         let has_responded = self.has_responded.load(Ordering::Relaxed);
         let timeout = if has_responded {
             RETRY_TIMEOUT

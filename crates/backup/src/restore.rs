@@ -8,7 +8,8 @@ use mainstay_node::FirstNode;
 use crate::read::Blocks;
 use crate::{Key, Manifest, Problem};
 
-/// Fills the stores of a new cluster's first node from the files of a backup.
+/// Fills the stores of a new cluster's first node from the files of a backup. Each Raft group gets its rows, and a
+/// log that begins after them.
 ///
 /// # Errors
 /// If the backup cannot be read, or the stores cannot be written or are not empty. Then they are of no use.

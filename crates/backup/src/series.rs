@@ -76,8 +76,8 @@ pub fn keep_since(folder: &Path, cluster: &str, from_ns: i64) -> Result<Vec<Path
     })
 }
 
-/// Removes the oldest backups of a cluster, but never the newest one. `surplus` gets the times of
-/// all complete backups, oldest first, and returns how many of them to remove.
+/// Removes the oldest backups of a cluster, but never the newest one, and returns their paths. `surplus` gets the
+/// times of all complete backups, oldest first, and returns how many of them to remove.
 fn remove_oldest(
     folder: &Path,
     cluster: &str,
@@ -101,7 +101,9 @@ fn remove_oldest(
                     complete.push((manifest.taken_ns, path, manifest));
                 }
             }
+            // A backup without a manifest was never finished.
             Err(Problem::CutShort(_)) if is_abandoned(&path) => remove_incomplete(&path)?,
+            // Leave the backups of other clusters alone, and those that cannot be read or may still be in progress.
             Ok(_) | Err(_) => {}
         }
     }

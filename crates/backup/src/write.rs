@@ -65,6 +65,7 @@ impl Writer {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
             made => made.map(|()| true).map_err(Problem::at(directory))?,
         };
+        // Creating the manifest's temporary file claims the directory, which excludes a second writer.
         let claim = claim(&directory.join(NEW_MANIFEST)).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => Problem::InUse(directory.to_path_buf()),
             _ => {
@@ -191,7 +192,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends a part as one block to the file of the group at this position in the manifest.
+    /// Compresses a part, which is a batch of rows from the server, and encrypts it if there is a key. Then appends it
+    /// as one block to the file of the group at this position in the manifest.
     fn append(&mut self, position: usize, part: &BackupPart) -> Result<(), Problem> {
         self.ensure_file()?;
         let (Some(open), Some(group)) = (&mut self.file, self.manifest.groups.get_mut(position))

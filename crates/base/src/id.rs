@@ -93,12 +93,15 @@ impl fmt::Display for RunId {
 
 impl FromStr for RunId {
     type Err = InvalidRunId;
+    /// Parses a UUID in its hyphenated form.
     fn from_str(text: &str) -> Result<Self, InvalidRunId> {
         let bytes: &[u8; TEXT_LENGTH] = text.as_bytes().try_into().map_err(|_| InvalidRunId)?;
         if HYPHENS.iter().any(|&at| bytes[at] != b'-') {
             return Err(InvalidRunId);
         }
 
+        // `GROUPS` has the offsets of the digits between the hyphens, and `VALUES` maps a byte to its hexadecimal
+        // value.
         let mut bits = 0u128;
         for group in GROUPS {
             let mut part = 0u64;

@@ -70,6 +70,7 @@ impl Limits {
     /// The limits in force at a feature level: those that the level cannot configure yet are reset.
     #[must_use]
     pub fn at_level(mut self, level: u32) -> Self {
+        // 0 selects the built-in default.
         if level < features::CONFIGURED_DEFAULTS {
             self.task_timeout_ns = 0;
             self.operation_timeout_ns = 0;

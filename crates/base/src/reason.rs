@@ -34,8 +34,9 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The fixed words of its text. Most texts begin with them. That of [`Reason::DeepEntry`] ends with them, and those of
-    /// [`Reason::RunStillOpen`] and [`Reason::UnknownSearchAttribute`] have them after a name.
+    /// The fixed words by which [`Reason::of`] recognises this reason in an error message. Most messages begin with
+    /// them. That of [`Reason::DeepEntry`] ends with them, and those of [`Reason::RunStillOpen`] and
+    /// [`Reason::UnknownSearchAttribute`] have them after a name.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -63,7 +64,7 @@ impl Reason {
         }
     }
 
-    /// The code of a text from a peer, from disk or from a status.
+    /// Recognises the reason in an error message from a peer, from disk or from a gRPC status, by its fixed words.
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
         let refusals = [

@@ -42,7 +42,8 @@ pub fn canonical(spec: &ScheduleSpec) -> Result<ScheduleSpec, SpecError> {
     canonical_at(features::NEWEST, spec)
 }
 
-/// The canonical form of a spec at the feature level `level`.
+/// Converts a spec to the form that is stored, and validates it: calendars and cron strings become structured
+/// calendars and intervals. They are parsed by the rules of the feature level `level`.
 ///
 /// # Errors
 /// The first thing that is wrong.

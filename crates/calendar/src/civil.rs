@@ -98,7 +98,8 @@ type Clock = (u32, u32, u32);
 const MIDNIGHT: Clock = (0, 0, 0);
 
 impl Calendar {
-    /// Compiles a calendar of a schedule.
+    /// Compiles a calendar of a schedule into bit sets. A day must match both the day of the month and the weekday.
+    /// In an hour that repeats, fixed hours match as in Temporal: in the second pass east of Greenwich, else the first.
     pub(crate) fn new(spec: &StructuredCalendarSpec) -> Self {
         let years = if spec.year.is_empty() {
             None
@@ -196,7 +197,8 @@ impl Calendar {
         let plain_from = start.saturating_add(repeated_at_start).min(end);
         let plain_to = end.saturating_sub(repeated_at_end).max(start);
 
-        // Fixed hours match in only one pass of an hour that repeats. The others match in both.
+        // Fixed hours match only in the pass of a repeated hour that counts. Hours in a range (`hour_by_hour`) match in
+        // both.
         let hours_of = |counts: bool| {
             if counts {
                 self.hours.all
@@ -249,13 +251,15 @@ impl Calendar {
         }
     }
 
-    /// How many seconds in a row match, from this time to the end of its local hour at most; 0 if it does not match itself. Excluded hours are
-    /// skipped at once by it, not second by second. Both passes of an hour that repeats count.
+    /// How many seconds in a row match, from this time to the end of its local hour at most; 0 if it does not match
+    /// itself. This lets a schedule skip an excluded span in one step. Both passes of an hour that repeats count.
     pub(crate) fn covers(&self, zone: &TimeZone, hit: Hit) -> i64 {
         let Hit { second, local: at } = hit;
         if !self.matches(at) {
             return 0;
         }
+        // Only this second is certain if the calendar does not match every second, or the clocks skipped this local
+        // time.
         if self.seconds != ALL_SIXTY || shown(zone, second) != Some(at) {
             return 1;
         }
@@ -387,7 +391,8 @@ struct OffsetPeriod {
 }
 
 impl OffsetPeriod {
-    /// The period that an instant is in.
+    /// The period of constant UTC offset that an instant is in, with the offsets before and after it. `None` if the
+    /// instant is out of range.
     fn at(zone: &TimeZone, second: i64) -> Option<Self> {
         let at = |second: i64| Timestamp::from_second(second).ok();
         let now = at(second)?;
@@ -395,7 +400,8 @@ impl OffsetPeriod {
 
         let mut start = i64::MIN;
         let mut before = offset;
-        // Changes are looked for strictly before an instant.
+        // `preceding` finds only changes strictly before an instant, so begin one second later to include one at
+        // `second`.
         if let Some(change) = at(second + 1).and_then(|next| zone.preceding(next).next())
             && let Some(last) = at(change.timestamp().as_second() - 1)
         {

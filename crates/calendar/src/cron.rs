@@ -292,7 +292,8 @@ fn parse_field(field: &Field, text: &str) -> Result<FieldRanges, CronError> {
     Ok(parsed)
 }
 
-/// Parses `*`, `5` or `1-5`, each with an optional `/STEP`. Returns `None` if it is malformed or out of the field's bounds.
+/// Parses `*`, `5` or `1-5`, each with an optional `/STEP`. Returns `None` if it is malformed or out of the field's
+/// bounds. The part is *open* if it is a plain star, and so does not restrict its field.
 fn parse_part(field: &Field, part: &str) -> Option<Part> {
     let (span, step) = match part.split_once('/') {
         Some((span, step)) => (
@@ -305,6 +306,7 @@ fn parse_part(field: &Field, part: &str) -> Option<Part> {
         .split_once('-')
         .map_or((span, None), |(first, last)| (first, Some(last)));
 
+    // `field.top` is the last value of a star. For weekdays it is less than `high`, since Sunday is both 0 and 7.
     let is_star = matches!(first, "*" | "?");
     let (start, end) = match last {
         // `*-5` is read as `*`, as robfig/cron does.

@@ -25,7 +25,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
     Ok(span)
 }
 
-/// Like [`parse`], without the limit of a hundred years.
+/// Parses a duration such as `1h30m` or `1.5d`, like [`parse`] but without its limit of a hundred years.
 fn unbounded(text: &str) -> Result<Duration, String> {
     let text = text.trim();
 

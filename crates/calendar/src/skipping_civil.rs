@@ -21,10 +21,12 @@ impl SkippingCalendar {
         Self(Calendar::new(spec))
     }
 
-    /// The first instant after this one, both in seconds since the epoch.
+    /// The first matching instant after this one, both in seconds since the epoch. Local times that the clocks skip
+    /// never match.
     pub(crate) fn next(&self, zone: &TimeZone, after: i64) -> Option<i64> {
         let local = local(zone, after)?;
-        // While an hour comes for the first time of two, a local time that has passed can match once more in the second.
+        // During the first pass of an hour that repeats, an earlier local time may still match in the second pass. So
+        // the search begins earlier by the length of the repetition.
         let behind = instant(zone, local)
             .unwrap_or(after)
             .saturating_sub(after)

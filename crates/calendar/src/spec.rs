@@ -143,8 +143,10 @@ impl Spec {
         })
     }
 
-    /// The first time whose nominal second is after this one. Schedules with the same spec have different `seed`s, so that they are not all due
-    /// at one moment.
+    /// The schedule's first occurrence whose nominal time, the time before jitter, is after `after`. `seed` decides the
+    /// jitter, so that schedules with the same spec are not all due at one moment.
+    ///
+    /// `None` if the schedule has ended, or the search has skipped `SKIPS_MAX` excluded spans.
     pub fn next_after(&self, after: Timestamp, seed: u64) -> Option<Occurrence> {
         let mut second = after.to_parts().0;
         if let Some(start) = self.start
@@ -180,6 +182,7 @@ impl Spec {
         let (named, excluded) = match &self.calendars {
             Calendars::Steady { excluded, .. } if excluded.is_empty() => return 0,
             Calendars::Steady { named, excluded } => (named, excluded),
+            // The calendars of feature level 1 look only at the instant.
             Calendars::Skipping { excluded, .. } => {
                 return excluded
                     .iter()

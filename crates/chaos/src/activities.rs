@@ -41,6 +41,8 @@ pub(crate) fn limit(timeout: Option<prost_types::Duration>) -> Duration {
 }
 
 impl Attempt {
+    /// Describes the attempt that a poll has returned. `place` is the activity's name in faults, which is the same in
+    /// each run of a test. A timeout that is not set counts as unlimited.
     fn of(
         task: &PollActivityTaskQueueResponse,
         run_id: String,
@@ -75,8 +77,8 @@ impl Attempt {
 }
 
 impl<R: Runtime> Chaos<R> {
-    /// Handles PollActivityTaskQueue. It injects `overlap`, or remembers the attempt for the faults of its
-    /// completion.
+    /// Handles PollActivityTaskQueue. The fault `overlap` fails the attempt at the server and still gives it to the
+    /// worker, so that it runs beside its retry. Any other attempt is remembered for the faults of its completion.
     pub(crate) async fn poll_activity(
         &self,
         request: PollActivityTaskQueueRequest,
@@ -101,7 +103,7 @@ impl<R: Runtime> Chaos<R> {
             && self.may_retry(&attempt, Duration::ZERO)
             && let Some(delay) = self.strike(Kind::Overlap, &attempt.run_id, &attempt.place)
         {
-            // The worker gets the attempt in any case. If it is not given up, it is an ordinary one.
+            // The failure is retryable. If the server refuses it, the worker gets an ordinary attempt.
             let _refused = give_up(&request.namespace, task.task_token.clone(), false, next).await;
             R::sleep(delay).await;
         } else {
@@ -140,7 +142,8 @@ impl<R: Runtime> Chaos<R> {
         !attempt.is_last && !is_cancelled && attempt.time_left > needed
     }
 
-    /// Handles RespondActivityTaskCompleted. At most one of `fail`, `again`, `timeout` and `late` strikes it.
+    /// Handles RespondActivityTaskCompleted, and injects at most one fault. `fail` turns the result into a final
+    /// failure, and `again` into one that is retried. `timeout` drops it, and `late` delays it.
     pub(crate) async fn complete_activity(
         &self,
         request: RespondActivityTaskCompletedRequest,
@@ -157,6 +160,7 @@ impl<R: Runtime> Chaos<R> {
                 give_up(&request.namespace, request.task_token, false, next).await?;
                 return Err(gone());
             }
+            // The timeout passes in real time, so it must be short.
             if attempt.timeout <= DROPPED_UP_TO
                 && self.may_retry(&attempt, 2 * DROPPED_UP_TO)
                 && strike(Kind::Timeout).is_some()
@@ -164,6 +168,7 @@ impl<R: Runtime> Chaos<R> {
                 return Err(gone());
             }
 
+            // A delay must not make the attempt time out.
             let until_timeout = attempt
                 .timeout
                 .saturating_sub(attempt.elapsed(R::wall_clock()));

@@ -44,6 +44,8 @@ impl<R: Runtime> Chaos<R> {
         Ok(response)
     }
 
+    /// Handles SignalWithStartWorkflowExecution: registers the run if it is new. The fault `leader` may then answer
+    /// UNAVAILABLE although the call was carried out, so that the client sends it again.
     pub(crate) async fn signal_with_start(
         self: &Arc<Self>,
         request: SignalWithStartWorkflowExecutionRequest,
@@ -83,12 +85,14 @@ impl<R: Runtime> Chaos<R> {
         Ok(response)
     }
 
+    /// Handles UpdateWorkflowExecution. The fault `leader` may answer UNAVAILABLE although the update was carried out,
+    /// so that the client sends it again.
     pub(crate) async fn update(
         &self,
         request: UpdateWorkflowExecutionRequest,
         next: &Next,
     ) -> Result<UpdateWorkflowExecutionResponse, Status> {
-        // The update waits for a workflow task, so a withheld one must be released first.
+        // The update waits for a workflow task, so one that the fault `early` withholds must be released first.
         self.note_call(&request.namespace, request.workflow_execution.as_ref());
         let response: UpdateWorkflowExecutionResponse =
             next.call("UpdateWorkflowExecution", &request).await?;

@@ -23,7 +23,8 @@ const RUN_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 impl<R: Runtime> Chaos<R> {
-    /// Decides whether `early` strikes a task, and returns true if the caller must keep it from its worker.
+    /// Decides whether the fault `early` strikes a task, so that a signal arrives before the workflow's code has begun.
+    /// Returns true if the caller must keep the task from its worker.
     ///
     /// The task has started, so only the one that replaces it can have the signal. A spawned task waits for
     /// the signal, and then fails this one.
@@ -57,6 +58,7 @@ impl<R: Runtime> Chaos<R> {
 
         R::spawn_supervised("withheld task", async move {
             let started_at = R::Instant::now();
+            // An update or a query ends the wait, too.
             let is_called = || {
                 chaos
                     .state()

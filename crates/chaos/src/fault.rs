@@ -173,6 +173,7 @@ impl fmt::Display for Fault {
 impl FromStr for Fault {
     type Err = ParseError;
 
+    /// Parses `KIND | WORKFLOW | PLACE`, optionally followed by a delay such as `| 20ms`.
     fn from_str(line: &str) -> Result<Self, ParseError> {
         let fields: Vec<_> = line.split('|').map(str::trim).collect();
         let (kind, workflow, place, delay) = match fields[..] {

@@ -70,7 +70,8 @@ impl Plan {
         !matches!(&self.faults, Faults::List(faults) if faults.is_empty())
     }
 
-    /// The fault of a kind at a place, if there is one.
+    /// The planned fault of this kind at a place, which names an activity, call or task of the workflow. It comes from
+    /// an explicit list, or from a hash with the seed, so it does not depend on the order of calls.
     pub(crate) fn fault(&self, kind: Kind, workflow: &str, place: &str) -> Option<Fault> {
         let fault = Fault {
             workflow: workflow.into(),

@@ -87,8 +87,10 @@ impl<R: Runtime> Chaos<R> {
             .call::<GetWorkflowExecutionHistoryResponse>(METHOD, &request)
             .await
         {
+            // The journal must have the history as the worker saw it, with the injected suggestions to continue as new.
             self.show_suggestions(page.history.as_mut());
             let events = page.history.unwrap_or_default().events;
+            // Only a server that is stopping ends a long poll this early without an event.
             let has_stopped = events.is_empty() && requested_at.elapsed() < HELD_AT_LEAST;
             journal.events(&run_id, events);
             if page.next_page_token.is_empty() || has_stopped {

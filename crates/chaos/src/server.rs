@@ -61,8 +61,8 @@ impl<R: Runtime> Chaos<R> {
         lock(&self.state)
     }
 
-    /// Decides whether a fault strikes a run at this place, and records it. Returns its delay if so, and then
-    /// the caller must inject it. Each fault strikes only once.
+    /// Decides whether a fault strikes a run at this place, which names an activity, call or workflow task, and records
+    /// it. Returns its delay if so, and then the caller must inject it. Each fault strikes only once.
     pub(crate) fn strike(&self, kind: Kind, run_id: &str, place: &str) -> Option<Duration> {
         let mut state = self.state();
         let (chain, run) = state
@@ -76,6 +76,7 @@ impl<R: Runtime> Chaos<R> {
             .iter()
             .find(|(_, activity)| activity.place == place)
             .map(|(id, activity)| (id.clone(), activity.activity_type.clone()));
+        // An activity that the tests replace with a mock must not run twice.
         let is_mock = activity
             .as_ref()
             .is_some_and(|(_, activity_type)| self.plan.profile.mocks.contains(activity_type));
@@ -88,7 +89,8 @@ impl<R: Runtime> Chaos<R> {
             activity,
         };
 
-        // A family gets one `fail`. A second one would fail the compensation, after which no code can be right.
+        // A family, a workflow with all its descendants, gets only one `fail`. A second one could fail the
+        // compensation, which no workflow code can handle.
         let is_in_family = |other: &Fault| {
             other.kind == kind && family(&other.workflow) == family(&fault.workflow)
         };
@@ -158,6 +160,7 @@ impl<R: Runtime> Chaos<R> {
             "RequestCancelWorkflowExecution" => {
                 self.cancel(call.request()?, &next).await.map(encoded)
             }
+            // A query gets no faults, but releases a workflow task that the fault `early` withholds.
             "QueryWorkflow" => {
                 let request: QueryWorkflowRequest = call.request()?;
                 self.note_call(&request.namespace, request.execution.as_ref());

@@ -114,7 +114,8 @@ impl<R: Runtime> Chaos<R> {
         if task.query.is_none()
             && let Some(place) = self.note_task(task, execution.clone(), &events)
         {
-            // SDKs report only the failure of a first attempt, and `redo` may have used that up.
+            // SDKs report only the failure of a first attempt, and the fault `redo` may have used that up by failing
+            // the task. So the worker is told that this is the first attempt.
             let fails_on_purpose = task
                 .workflow_type
                 .as_ref()
@@ -134,7 +135,8 @@ impl<R: Runtime> Chaos<R> {
         self.show_suggestions(task.history.as_mut());
     }
 
-    /// Remembers a task until its worker responds. Returns its place, or `None` if its run is unknown.
+    /// Remembers a task until its worker responds. Returns its place, the name by which faults refer to it, such as
+    /// `task after timer #2`. `None` if its run is unknown.
     fn note_task(
         &self,
         task: &PollWorkflowTaskQueueResponse,
@@ -155,7 +157,8 @@ impl<R: Runtime> Chaos<R> {
         let label = format!("task after {cause}");
         let place = chain.counts.peek(&label);
         let timeout = run.task_timeout;
-        // A cause that has a number mostly comes once, so its first task gets no second number.
+        // A cause such as `activity Pay #1` has a number already, and mostly leads to one task. That gets no second
+        // number.
         let place = if label.contains('#') && place.ends_with(" #1") {
             label.clone()
         } else {
@@ -260,8 +263,9 @@ impl<R: Runtime> Chaos<R> {
         Ok(response)
     }
 
-    /// Completes a task, unless `redo` or `timeout` strikes it. `late` and `race` delay the completion, and
-    /// `forget` hides its success from the worker.
+    /// Completes a workflow task, and injects faults. `redo` fails the task instead, and `timeout` drops the
+    /// completion. `late` delays it, as does `race` if it ends the run. `forget` applies it but answers NOT_FOUND, so
+    /// that the worker evicts the run from its cache and replays the history.
     async fn complete_with_faults(
         &self,
         task: &Task,
@@ -279,9 +283,10 @@ impl<R: Runtime> Chaos<R> {
             ];
             ends.contains(&command.command_type())
         });
-        // A local activity that outlasts a task would begin anew at each of them.
+        // A worker forces a new task while a local activity runs. After each eviction that activity would begin anew.
         let may_evict = !request.force_create_new_workflow_task;
-        // After two failed tasks in a row the server refuses queries.
+        // After two failed tasks in a row the server refuses queries, and the fault `early` may have failed one
+        // already.
         let may_fail = may_evict
             && self
                 .state()
@@ -310,8 +315,9 @@ impl<R: Runtime> Chaos<R> {
         self.complete(task, request, next).await
     }
 
-    /// Forwards a completion, and numbers the places of its task and commands. They are counted before the
-    /// call, since the next task may be given out before it returns. A refusal takes that back.
+    /// Forwards a completion, and gives its task, activities and children the numbers by which faults refer to them.
+    /// They are counted before the call, since the next task may be given out before it returns. If the server refuses
+    /// the completion, the counts are restored.
     async fn complete(
         &self,
         task: &Task,
@@ -349,7 +355,7 @@ impl<R: Runtime> Chaos<R> {
         next: &Next,
     ) -> Result<(), Status> {
         let task = self.state().tasks.remove(&request.task_token);
-        // Workers ask for the whole history this way.
+        // Workers use this cause to ask for the whole history, so it is no real failure.
         let task = task.filter(|_| request.cause() != Cause::ResetStickyTaskQueue);
         let reason = task
             .as_ref()
@@ -396,7 +402,7 @@ impl<R: Runtime> Chaos<R> {
         let is_stuck = self.journal.is_some() && (is_nondeterminism || run.failures > 1);
         tracing::warn!(component = "chaos", "wf-id" = ?task.execution.workflow_id, error = ?message, "a worker failed a workflow task");
 
-        // A busy machine sets the detector off too. A real deadlock fails the next attempt as well.
+        // A busy machine sets off the SDK's deadlock detector too. A real deadlock fails the next attempt as well.
         if run.failures == 1 && is_deadlock(&message) {
             return None;
         }

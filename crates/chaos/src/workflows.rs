@@ -97,7 +97,8 @@ pub(crate) struct Workflows {
 }
 
 impl Workflows {
-    /// Registers a run. Returns the name of its chain if the run is new.
+    /// Registers a run. If it is new, returns the name of its chain, which is a first run with those that follow it.
+    /// Faults refer to a workflow by that name, so `mask` hides what differs between runs of a test, such as UUIDs.
     pub(crate) fn begin(
         &mut self,
         namespace: &str,
@@ -178,7 +179,8 @@ impl Workflows {
 }
 
 impl Run {
-    /// Names the activities and children that commands are about to start.
+    /// Names the activities and children that commands are about to start, by their type and their number in the chain
+    /// of runs. Faults refer to them by these names.
     pub(crate) fn name_items(&mut self, chain: &mut Chain, commands: &[Command]) {
         for command in commands {
             match &command.attributes {
@@ -200,6 +202,7 @@ impl Run {
                         .count(&format!("{}{CHILD}{}", chain.name, part(kind)));
                     self.children.insert(a.workflow_id.clone(), name);
                 }
+                // An activity that is to be cancelled gets no further attempt, so faults must not count on a retry.
                 Some(Commanded::RequestCancelActivityTaskCommandAttributes(_)) => {
                     self.cancels_activities = true
                 }

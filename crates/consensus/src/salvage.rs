@@ -29,7 +29,8 @@ pub struct Salvage<'a> {
 }
 
 impl Salvage<'_> {
-    /// Copies a group into the store of `new`. Returns whether the replica had to be quarantined.
+    /// Copies a group's rows from the damaged store into that of `new`. If any cannot be read, the replica keeps only
+    /// an applied position and is quarantined, so that its leader rebuilds it. Returns whether that was necessary.
     ///
     /// # Errors
     /// If it is damaged and cannot be rebuilt, or the new store cannot be written.
@@ -40,7 +41,8 @@ impl Salvage<'_> {
             damage_in_flags => damage_in_flags,
         };
 
-        // A group without a log has no rows, as one that no split has made yet. Its scan met the block of a neighbour.
+        // A group without a log, such as one that no split has made yet, has no rows. The damage that its scan met is
+        // in a block of a neighbouring group.
         let has_log = self.log.bounds(group)?.last.is_some();
         let Some(damage) = damage.filter(|_| has_log) else {
             return Ok(false);
@@ -55,6 +57,7 @@ impl Salvage<'_> {
         let position = self
             .position(group, new)?
             .ok_or_else(|| refusal("its applied position is lost"))?;
+        // A dormant replica is no member any more, and needs no rows.
         if self.is_only_voter(group, &position)? && !install::is_dormant(group, new)? {
             return Err(refusal("no other node is a voter of it"));
         }
@@ -84,6 +87,7 @@ impl Salvage<'_> {
 
     /// The newest applied position that can be read, and from which the log goes on.
     fn position(&self, group: u32, range: &StateRange) -> Result<Option<Bytes>, StorageError> {
+        // `range.mark` is the key of the applied position.
         let stored = match self.old.get(&range.mark) {
             Err(StorageError::Corrupt(_)) => None,
             read => read?,

@@ -191,7 +191,10 @@ fn is_draining(version: &DeploymentVersionRecord) -> bool {
 }
 
 impl ChangeContext<'_> {
+    /// Carries out the requested change. Returns the new record, or `None` if the deployment does not exist afterwards,
+    /// and the reply.
     fn apply(&self, stored: Option<DeploymentRecord>) -> Result<ChangeOutcome, Refusal> {
+        // A change of a kind that only a newer release knows decodes as `None`.
         match self.request.change.as_ref().ok_or(Refusal::Newer)? {
             Change::Create(_) => self.create(stored),
             Change::CreateVersion(_) => self.create_version(self.existing(stored)?),
@@ -207,10 +210,12 @@ impl ChangeContext<'_> {
                 Some(record) if !record.versions.is_empty() => Err(Refusal::HasVersions),
                 _ => Ok((None, DeploymentChanged::default())),
             },
+            // The result of a search for workflows that are still pinned to a draining version.
             Change::Look(look) => Ok((
                 stored.map(|record| self.record_drainage_check(record, look)),
                 DeploymentChanged::default(),
             )),
+            // A workflow was pinned to a version. If that was drained or inactive, it begins to drain.
             Change::Pin(_) => Ok((
                 stored.map(|record| self.pin(record)),
                 DeploymentChanged::default(),
@@ -350,6 +355,7 @@ impl ChangeContext<'_> {
         let Some(version) = version_mut(&mut record, self.build()) else {
             return Err(Refusal::NoVersion);
         };
+        // A version that was created through the API has the status Created until its first poll.
         version.awaits_workers = false;
         let place = version
             .queues

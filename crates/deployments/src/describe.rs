@@ -94,6 +94,7 @@ fn routing_config(deployment: &DeploymentRecord) -> RoutingConfig {
         Some(Version::new(deployment.name.clone(), build)).filter(|_| !build.is_empty())
     };
     let current = named(&routing.current_build_id);
+    // The outer `None` means that there is no ramp, and the inner one a ramp to unversioned workers.
     let ramping = routing.ramp.as_ref().map(|ramp| named(&ramp.build_id));
 
     #[allow(deprecated)]
@@ -126,8 +127,8 @@ fn summary(
     let name = Version::new(deployment.name.clone(), version.build_id.clone());
     let drainage = drainage(version);
 
-    // Temporal shows `NO_DRAINAGE` for the current version. It leaves that out while unversioned workers
-    // ramp up beside it, but not in lists.
+    // Temporal shows an empty drainage info, `NO_DRAINAGE`, for the current version, except during a ramp to
+    // unversioned workers. Lists show it even then: see `deployment_summary`.
     let shows_no_drainage = is_current
         && routing
             .ramp
@@ -183,6 +184,7 @@ pub fn deployment_summary(deployment: &DeploymentRecord) -> WorkerDeploymentSumm
         Some(summary(deployment, version))
     };
 
+    // In a list, Temporal always gives the current version a drainage info, if only an empty one.
     WorkerDeploymentSummary {
         name: deployment.name.clone(),
         create_time: time(deployment.created_ns),

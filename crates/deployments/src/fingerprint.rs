@@ -90,6 +90,8 @@ fn up_to_24(bytes: &[u8]) -> u32 {
     finish(hash)
 }
 
+/// FarmHash's 32-bit fingerprint of more than 24 bytes. The constants and the one-letter variables follow the
+/// reference implementation, `farmhashmk`.
 fn longer(bytes: &[u8]) -> u32 {
     let length = bytes.len();
     let from_end = |back: usize| word(bytes, length - back);

@@ -66,8 +66,9 @@ impl QueueRouting {
 /// Computes the routing of a task queue. `deployments` must include all those of its namespace that have
 /// the queue; others are ignored.
 ///
-/// The queue belongs to the deployment that made a version current last, among those whose current version has the queue. The same holds for
-/// ramps, by themselves. A ramp to workers without a version concerns the queues of the current version beside it.
+/// Of the current versions that have the queue, the one that became current last is chosen. Independently, of the
+/// ramps whose version has the queue, the one that changed last is chosen. A ramp to unversioned workers applies to the
+/// queues of its deployment's current version.
 #[must_use]
 pub fn routing_of<'a>(
     queue: &str,

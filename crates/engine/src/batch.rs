@@ -236,7 +236,8 @@ pub(crate) fn stop(tx: &mut Transaction<'_>, _: &StopBatchOperationRequest) -> A
     Ok(empty())
 }
 
-/// Records the progress that the job's worker reports, and closes the job if the report has a state.
+/// Records the progress that the job's worker, a task of the shard's leader, reports. A report with a state closes the
+/// job.
 pub(crate) fn advance(tx: &mut Transaction<'_>, report: &AdvanceBatch) -> ApplyResult<Reply> {
     let mut record = load(tx)?;
     if record.state() != State::Running {
@@ -335,6 +336,7 @@ fn visibility(tx: &Transaction<'_>, record: &BatchRecord) -> VisibilityRecord {
         State::Failed => Status::Terminated,
         _ => Status::Running,
     };
+    // `TemporalNamespaceDivision` hides the record from lists, unless their filter names the division.
     let mut attributes = SearchAttributes::default();
     put_division(&mut attributes, DIVISION);
 

@@ -48,6 +48,7 @@ impl ExternalPayloads {
                     self.count += 1;
                     self.bytes = self.bytes.saturating_add(size);
                 }
+                // Search attributes are never stored externally, so they are not searched.
                 Some(inner) if inner.name != "SearchAttributes" => {
                     self.add(inner, raw.content, depth + 1)
                 }

@@ -81,7 +81,8 @@ pub(super) struct Chain<'a> {
 }
 
 impl<'a> Chain<'a> {
-    /// Keeps all failures of a chain of at most `depth_max`, and [`OUTERMOST_KEPT`] and the root cause of a longer one.
+    /// Reads an encoded failure with its causes. A chain of at most `depth_max` failures is kept whole. Of a longer
+    /// one, it keeps the first [`OUTERMOST_KEPT`] and the root cause, and counts those between them as omitted.
     pub(super) fn of(failure: &'a [u8], depth_max: usize) -> Self {
         let links =
             || std::iter::successors(Some(Link::of(failure)), |link| link.cause.map(Link::of));
@@ -94,22 +95,25 @@ impl<'a> Chain<'a> {
         let mut omitted = 0_u64;
         for link in links().skip(OUTERMOST_KEPT) {
             match link.cause {
+                // If the chain was shortened before, this failure may stand for several, and its message says how many.
                 Some(_) => {
                     let stands_for = str::from_utf8(link.message).map_or(1, omitted_by);
                     omitted = omitted.saturating_add(stands_for);
                 }
+                // The failure without a cause is the root cause.
                 None => kept.push(link),
             }
         }
 
-        // A client can write any number into a message.
+        // A client can write a count of 0 into a message, but `omitted: 0` would mean that the chain is whole.
         Self {
             kept,
             omitted: omitted.max(1),
         }
     }
 
-    /// The encoded chain, if it was shortened.
+    /// Encodes the shortened chain: the outer failures, one that says how many were omitted, and the root cause.
+    /// `None` if nothing was omitted.
     pub(super) fn shortened(&self) -> Option<Vec<u8>> {
         if self.omitted == 0 {
             return None;
@@ -117,6 +121,7 @@ impl<'a> Chain<'a> {
 
         let (root, outer) = self.kept.split_last()?;
         let omission = omission(self.omitted).encode_to_vec();
+        // For each failure but the root cause: its encoded fields before and after its cause.
         let parts: Vec<[&[u8]; 2]> = outer
             .iter()
             .map(|link| link.own)

@@ -115,8 +115,10 @@ impl Scan {
         }
     }
 
-    /// Checks an encoded message of this type, and shortens its chains of causes.
+    /// Checks an encoded message of this type against the limits, and shortens its chains of causes. Returns the
+    /// rewritten message, or `None` if it stays as it is.
     pub(super) fn message(&mut self, schema: &Schema, bytes: &[u8]) -> Rewritten {
+        // A type that cannot contain a failure has nothing to shorten, and is entered only to enforce the limits.
         if !schema.holds_failure {
             return if self.checks_counts {
                 self.fields(schema, bytes, |_, field| field.message())
@@ -128,12 +130,14 @@ impl Scan {
         if schema.is("temporal.api.failure.v1", "Failure") {
             self.failure(schema, bytes)
         } else if schema.is("google.protobuf", "Any") {
+            // The content of an `Any` is entered only if it is of a type that the server decodes.
             let packed = packed_in(bytes);
             self.fields(schema, bytes, |number, _| {
                 packed.filter(|_| number == VALUE)
             })
         } else if schema.is("temporal.api.history.v1", "HistoryEvent") {
-            // Imported events were stored once, and are decoded one at a time.
+            // Imported events were stored once, and are decoded one at a time. So their strings may have any length,
+            // and each event's elements are counted separately.
             let mut event_scan = Self {
                 elements: 0,
                 checks_strings: false,
@@ -237,6 +241,7 @@ impl Scan {
         let total = usize::from(*count) + elements;
         *count = u16::try_from(total).unwrap_or(u16::MAX);
 
+        // A singular field may occur several times on the wire. That is refused only for messages.
         if !field.is_repeated {
             return if total > 1 && matches!(field.kind, Kind::Message(_)) {
                 Err(Problem::Duplicate)

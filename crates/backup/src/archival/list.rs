@@ -86,7 +86,8 @@ impl Page {
 }
 
 impl Location {
-    /// A page of the runs that match, and where the next one begins. Reads only within the filter's `CloseTime`.
+    /// Lists a page of the archived runs that match, the last closed first, beginning behind `after`. Also returns
+    /// where the next page begins, if there is one. Reads only within the filter's `CloseTime`.
     ///
     /// # Errors
     /// If the store is unreachable, or an object is damaged.
@@ -97,6 +98,7 @@ impl Location {
         size: usize,
         after: Option<ListPosition>,
     ) -> Result<(Vec<VisibilityRecord>, Option<ListPosition>), Problem> {
+        // Only the plan's range of close times is needed, so the estimates of row counts do not matter.
         let span = query.plan(&mut |_, _| 0).closed;
         let span_start = ListPosition::before(span.to_ns);
         let after = match after {
@@ -118,13 +120,14 @@ impl Location {
                 if batch.last_close_ns < span.from_ns || !page.reaches(&first) {
                     break 'days;
                 }
-                // End the page early, but only where that moves the position on.
+                // A page reads a limited number of batches. It ends early only if the next page then begins behind
+                // `after`, or paging would make no progress.
                 if batches_read >= BATCHES_MAX.get() && first > after {
                     page.rows.split_off(&first);
                     page.end = Some(first);
                     break 'days;
                 }
-                // All rows of this batch are before the page.
+                // All runs of this batch closed later than `after`, so they come before this page.
                 if batch.first_close_ns > after.close_ns.0 {
                     continue;
                 }

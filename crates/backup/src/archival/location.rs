@@ -183,7 +183,8 @@ impl Location {
             }
 
             let pairs = match self.read(folder, &entry.name).await {
-                // The runs that had these types are as old, and a list of newer ones must not fail for them.
+                // An object in a cold storage tier cannot be read. Its runs are as old, and listing newer ones must
+                // still work.
                 Err(Problem::Cold(_)) => continue,
                 read => read?.0,
             };
@@ -246,6 +247,8 @@ impl Location {
                 last.row.close_ns, first.row.close_ns
             );
 
+            // The types of the search attributes are stored too, so that filters can still be parsed after one is
+            // removed.
             let types = &last.namespace.search_attributes;
             if !types.is_empty() {
                 let name = format!(
@@ -278,7 +281,8 @@ impl Location {
         Ok(uploads)
     }
 
-    /// Encodes pairs as an object with this name.
+    /// Encodes key-value pairs as an object with this name, in the backup archive's object format. The blocks of that
+    /// format name a Raft group, which is always 0 here.
     pub(super) fn pack(&self, name: String, pairs: Pairs) -> Result<Upload, Problem> {
         let mut blocks = Vec::new();
         let mut rows = BytesMut::new();
@@ -346,7 +350,8 @@ impl Location {
         Ok((pairs, guard))
     }
 
-    /// Creates an object, unless one of its name is there, and reads it back. Equal names have equal content.
+    /// Creates an object, unless one with its name exists, and reads it back to verify it. An existing object counts as
+    /// a success, since objects with the same name have the same content.
     pub(super) async fn create(&self, Upload { name, content }: &Upload) -> Result<(), Problem> {
         let existed = match self.store.create(name, content.clone()).await {
             Ok(()) => false,
@@ -355,13 +360,13 @@ impl Location {
         };
 
         let stored = match self.download(name).await {
-            // It was read back when it was created, long ago.
+            // An existing object in a cold storage tier cannot be read, but it was verified when it was created.
             Err(Problem::Cold(_)) if existed => return Ok(()),
             stored => stored?,
         };
         match stored {
             Some(stored) if stored == content => Ok(()),
-            // The same content has other bytes if it was encrypted with another salt.
+            // The same content has other bytes if it was encrypted with another salt, so it only has to decode.
             Some(stored) => self.unpack(name, &stored).map(drop),
             None => {
                 sometimes!("archival: the store lost an acknowledged object");

@@ -37,7 +37,10 @@ struct Candidates {
 }
 
 impl Location {
-    /// The encoded events of a run. None if it is not in archival.
+    /// Searches the archived batches for a run, and returns its encoded events. `None` if it is not in archival.
+    ///
+    /// On the way it writes indexes with a fingerprint of each run id in the batches that it has read, so that later
+    /// lookups can skip those batches.
     ///
     /// # Errors
     /// If the store is unreachable, or an object that may have the run is damaged or in a cold tier.
@@ -47,7 +50,8 @@ impl Location {
         workflow_id: &str,
         run_id: &str,
     ) -> Result<Option<Vec<Bytes>>, Problem> {
-        // Search forward from the day on which the run started, and then backward from there.
+        // Search forward from the day on which the run started, and then backward from there. The days come newest
+        // first. If the id has no start time, the whole search goes backward.
         let mut days = self.days(folder).await?;
         let last_day = days.first().cloned();
         let start_day = day_of(start_ns(run_id).unwrap_or(i64::MAX));
@@ -98,7 +102,7 @@ impl Location {
                 }
             }
 
-            // The last day still grows, and would get an index for each batch.
+            // The newest day still grows, so indexing its remainder each time would leave an index for each batch.
             if !is_last && !index.is_empty() {
                 self.write_index(&day, index).await;
             }
@@ -126,8 +130,9 @@ impl Location {
             .collect())
     }
 
-    /// Lists the batches of a day, without those that its indexes rule out for the run. An index that
-    /// cannot be read is ignored.
+    /// Lists the batches of a day that may have a run. An index has the fingerprints of the run ids of some batches:
+    /// those with the run's fingerprint come first, and those without it are left out. Batches in no index follow. An
+    /// index that cannot be read is ignored.
     async fn candidates(
         &self,
         folder: &NamespaceFolder,

@@ -42,6 +42,7 @@ impl ArchivalService for Archival {
         Some(self.node.archival_record()?.address)
     }
 
+    /// Turns archival on or off, or changes its settings. Returns the previous settings, if it was on.
     fn configure(
         &self,
         record: ArchivalRecord,
@@ -83,6 +84,7 @@ impl ArchivalService for Archival {
         })
     }
 
+    /// Lists one page of a namespace's archived runs that match the filter.
     fn list(
         &self,
         namespace: Namespace,
@@ -114,6 +116,7 @@ impl ArchivalService for Archival {
         })
     }
 
+    /// Reads one page of an archived run's history. `None` if archival is off, or does not have the run.
     fn history(
         &self,
         namespace: Namespace,
@@ -142,6 +145,7 @@ impl ArchivalService for Archival {
             let requested = query.position.map_or(0, |position| {
                 usize::try_from(position.event_id - 1).unwrap_or_default()
             });
+            // `Location::history` never returns an empty history, so there is a last event.
             let first = if query.close_event_only {
                 count - 1
             } else {

@@ -100,6 +100,7 @@ impl Archival {
                 unreadable,
             } = read.await.map_err(|_| RetrySoon)?;
             remaining.problem = remaining.problem.take().or(unreadable);
+            // The runs' retention timers. Without any, nothing more has expired.
             let Some(oldest) = timers.first() else { break };
 
             shown.oldest_due_ns = Some(oldest.due_ns);
@@ -127,6 +128,7 @@ impl Archival {
                 .await
                 .map_err(|_| RetrySoon)?;
 
+            // The next read continues behind `last`. Without it, this was the last batch.
             let Some(last) = last else { break };
             after = Some(last);
         }
@@ -171,6 +173,7 @@ impl Archival {
             .flat_map(|run| &run.history.events)
             .map(bytes::Bytes::len)
             .sum();
+        // The histories are in memory already, so they are counted even if that exceeds the quota.
         let _memory = location.memory.force("", bytes);
 
         location.check().await?;
@@ -180,7 +183,8 @@ impl Archival {
             location.create(&upload).await?;
         }
 
-        // A share that was unmounted meanwhile has left a directory that accepts everything.
+        // Check the location again: if a network share was unmounted meanwhile, the objects went into the local
+        // directory below it, and the runs must not be deleted.
         location.check().await
     }
 }

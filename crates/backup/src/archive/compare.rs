@@ -50,7 +50,8 @@ enum Difference {
 }
 
 impl Archive {
-    /// All full copies that can be compared with the one before them, oldest first.
+    /// The pairs of consecutive full copies that can be verified by replay, oldest first: those for which the archived
+    /// log leads from one to the other without a gap.
     ///
     /// # Errors
     /// If the archive cannot be read, or needs a key.
@@ -64,7 +65,7 @@ impl Archive {
             });
         }
 
-        // Clocks of two nodes differ, but logs only grow.
+        // Order by log position, not by time: the clocks of two nodes differ, but logs only grow.
         copies.sort_by_key(|copy| (copy.unbroken_since, copy.groups.values().sum::<u64>()));
         let mut pairs = Vec::new();
         for (from, to) in copies.iter().zip(copies.iter().skip(1)) {
@@ -127,8 +128,9 @@ impl Archive {
                 )
                 .await;
 
-            // This release may have applied an entry that the cluster discarded. If the log has such
-            // entries, start again and discard them too.
+            // The cluster discards an entry that fails to apply, and logs a verdict that says so. This release may have
+            // a fix, and so have applied such an entry. If the log has verdicts, reload the copy and discard their
+            // entries too.
             if let Err(problem) = replayed {
                 let verdicts = Verdicts::read(self, &pair.from, pair.last)
                     .await
@@ -146,8 +148,8 @@ impl Archive {
         Ok(stats)
     }
 
-    /// Loads the rows of the earlier copy, unless the store `has_rows` of it already, and applies the
-    /// log up to the later one.
+    /// Loads the rows of the earlier copy, unless the store `has_rows` of it already, and applies the log up to the
+    /// later one. `verdicts` names the entries that the cluster discarded, which are discarded here too.
     async fn replay_pair(
         &self,
         pair: &CopyPair,
@@ -166,7 +168,8 @@ impl Archive {
             .await?;
         }
 
-        // A shard that was split off meanwhile has a row for its time from its first entry on, which is no command.
+        // A shard that was split off between the copies wrote a row for its time at its first Raft entry. That entry is
+        // no command and is not archived, so an empty batch is applied in its place.
         for group in pair.to.groups.keys().filter_map(|group| group.parse().ok()) {
             if pair.from.upto(group).is_none() {
                 replay.shard(group).apply(&[], Bytes::new())?;
@@ -199,7 +202,8 @@ impl Archive {
         .map(drop)
     }
 
-    /// Compares what the log has led to with the later copy.
+    /// Compares the replayed rows in `state` with those of the later copy, and fails at the first difference. The row
+    /// with a group's applied position is ignored, since it also counts Raft's own entries.
     async fn compare_rows(
         &self,
         pair: &CopyPair,

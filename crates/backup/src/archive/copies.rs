@@ -66,8 +66,8 @@ pub struct CopyWriter {
 }
 
 impl CopyWriter {
-    /// Begins a copy at this restore point. `end`: where the log ended before. `random` keeps copies of two nodes
-    /// apart.
+    /// Begins a full copy at this restore point. `end` is where the archived log ended before that point. `random` goes
+    /// into the copy's name, so that the copies of two nodes cannot collide.
     #[must_use]
     pub fn new(point: &BackupPoint, end: &End, random: u64) -> Self {
         let copy = Copy {
@@ -203,6 +203,7 @@ impl Archive {
             let Some(name) = folder.name.rsplit('/').next() else {
                 continue;
             };
+            // This object is written last. A folder without it holds a copy that is unfinished, or partly removed.
             let object = format!("copies/{name}/{COMPLETE}");
             let Some(marker) = self.read::<Copy>(&object).await? else {
                 continue;
@@ -259,12 +260,13 @@ impl Archive {
         }
     }
 
-    /// Removes a copy. It does not count any more as soon as this begins.
+    /// Removes a full copy. The object that marks it as complete goes first, so that no restore uses a partial copy.
     pub(super) async fn remove_copy(&self, folder: &str) -> Result<(), Problem> {
         let complete = self.name(&format!("copies/{folder}/{COMPLETE}"));
         self.delete(&complete).await?;
 
-        // A store that acknowledges a delete and loses it would be left with a copy that counts and has no rows.
+        // Check that the marker is gone. If the store has lost the delete, the copy would look complete without its
+        // rows.
         let size = self
             .store
             .size(&complete)

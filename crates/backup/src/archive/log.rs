@@ -131,7 +131,8 @@ impl End {
 }
 
 impl Next {
-    /// Adds commands of a group, after which it is archived up to this index.
+    /// Adds a group's encoded commands to this part of the log, and records that the group is archived up to the index
+    /// `upto`. That may be beyond the last command, since Raft's own entries are not archived.
     ///
     /// # Errors
     /// If they cannot be read, or do not lie in order between the archived position and `upto`.
@@ -169,6 +170,8 @@ impl Next {
         }
         if let Some(position) = groups.get_mut(slot) {
             position.upto = upto;
+            // The last command's index and checksum let a later archiver check that its log has not diverged from the
+            // archive.
             if let Some((index, command)) = commands.pop() {
                 position.last = index;
                 position.xxh3 = checksum_of(&command);
@@ -235,8 +238,8 @@ impl Archive {
         Ok(None)
     }
 
-    /// Makes the next part of the log, which completes a restore point or not. CPU-intensive. Returns where the log
-    /// ends once it is created.
+    /// Encodes the next part of the log for upload. `is_complete` says whether it is the last part of its restore
+    /// point, and `level` is the feature level. Also returns where the log will end once it is uploaded. CPU-intensive.
     ///
     /// # Errors
     /// If it cannot be encrypted.

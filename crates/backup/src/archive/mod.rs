@@ -115,6 +115,8 @@ impl Archive {
         let archive = Self::of(store, cluster, key);
         let failed = |error: StoreError| archive.failed("", &error);
 
+        // The marker is the object that identifies a location as an archive. If an archive that is not new has lost it,
+        // it is created again only if the cluster can still be restored from there.
         let exists = archive.read_marker().await?;
         if !exists {
             if is_new {
@@ -129,6 +131,7 @@ impl Archive {
         match archive.store.create(MARK, MARK_TEXT.into()).await {
             Err(StoreError::Exists) => {}
             Err(error) => return Err(failed(error)),
+            // The store has overwritten the marker, and is refused. A marker that this call has made is removed again.
             Ok(()) => {
                 if !exists {
                     archive.store.delete(MARK).await.map_err(failed)?;
@@ -148,7 +151,8 @@ impl Archive {
             });
         }
 
-        // One archive has one spelling of its key, however each node's file has it.
+        // Nodes may have saved the same key with other line ends or another encoding. Use the variant that the archive
+        // was written with.
         let key = key_name
             .and_then(|name| archive.key()?.named(name))
             .map(Arc::new)
@@ -253,7 +257,8 @@ impl Archive {
         Ok(is_ours)
     }
 
-    /// As [`Archive::create`], without checking for the marker.
+    /// Creates an object. Returns false if another one with that name exists. Unlike [`Archive::create`], it does not
+    /// check that the archive's marker is still there.
     pub(crate) async fn put(&self, Upload { name, content }: &Upload) -> Result<bool, Problem> {
         let name = self.name(name);
         let failed = |error: StoreError| self.failed(&name, &error);

@@ -80,13 +80,15 @@ pub struct Object<T> {
     blocks: Bytes,
 }
 
-/// Encodes an object with `content` in its header. Returns its bytes and its checksum.
+/// Encodes an object with `content` in its header. `level` is the feature level that a reader must support. With a
+/// key, the header is signed and the blocks are encrypted. Returns the object's bytes and its checksum.
 pub fn write(
     content: &impl Serialize,
     level: u32,
     blocks: &[Block],
     key: Option<&Key>,
 ) -> Result<(Bytes, String), Problem> {
+    // `sealed` is what the header records about the encryption, such as the name of the key.
     let (sealed, cipher) = key.map(Key::begin).transpose()?.unzip();
     let head = Head {
         format: FORMAT,
@@ -135,7 +137,8 @@ pub fn read<T: DeserializeOwned>(
     read_up_to_level(path, object, key, features::NEWEST)
 }
 
-/// As [`read`], for a caller that accepts content up to the feature level `newest`.
+/// Checks an object's checksum and parses its header. If it is encrypted and a key is given, also checks its
+/// signature. The blocks stay encoded. Unlike [`read`], it accepts content up to the feature level `newest`.
 pub fn read_up_to_level<T: DeserializeOwned>(
     path: &Path,
     object: &Bytes,

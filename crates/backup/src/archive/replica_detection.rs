@@ -26,7 +26,11 @@ impl Archive {
             .map_err(|error| self.failed(&name, &error))
     }
 
-    /// Whether this store is known to be a replica: another one than the log was last written to. False if that cannot be told.
+    /// Whether this store is known to be a replica of the one that the log was last written to. False if that cannot be
+    /// told.
+    ///
+    /// Each log part records the identity that the writer's store gave to the part before. Replication copies an
+    /// object's content but not its identity, so in a replica the two differ.
     ///
     /// # Errors
     /// If the store is unreachable, or a part is damaged.
@@ -37,12 +41,12 @@ impl Archive {
                 continue;
             };
 
-            // A closing part was written by a standby, and says nothing of the primary's store.
+            // A part that names a successor was written by a promoted standby, and says nothing of the primary's store.
             if part.content.successor.is_some() {
                 continue;
             }
 
-            // Earlier releases recorded none.
+            // Earlier releases recorded no identity.
             let Some(recorded) = part.content.previous_identity else {
                 return Ok(false);
             };

@@ -39,7 +39,8 @@ pub struct RestorePoint {
 }
 
 impl Archive {
-    /// The last restore point that is not later than a time, or the last one of all.
+    /// Finds the last restore point that is not later than `at_ns`, or the last one of all: a full copy, and the log
+    /// part up to which to replay after it.
     ///
     /// # Errors
     /// If the archive does not have that time, or cannot be read.
@@ -75,6 +76,7 @@ impl Archive {
         };
         for last in parts.iter().take(reached).rev() {
             let part = self.part(*last).await?;
+            // Parts that are numbered after a copy may still end before its rows. Then all earlier parts do, too.
             if !copy.is_reached_by(&part.content) {
                 sometimes!(
                     "archive: a restore found log parts that are older than their full copy"
@@ -167,8 +169,9 @@ pub async fn replay(
             return Err(problem);
         }
         Err(problem) => {
-            // This release may have applied an entry that the cluster discarded. If the log has
-            // such entries, start again and discard them too.
+            // The cluster discards an entry that fails to apply, and logs a verdict that says so. This release may have
+            // a fix, and so have applied such an entry. If the log has verdicts, start again and discard their entries
+            // too.
             let verdicts = Verdicts::read(archive, copy, point.newest)
                 .await
                 .ok_or(problem)?;
@@ -178,6 +181,8 @@ pub async fn replay(
     };
 
     Progress::remove(&*first.state)?;
+    // Convert the rows for the new cluster. The restore does not count as lossless, so what workers remember may be
+    // stale.
     for group in &end.groups {
         rows.shard(group.group).settle(false)?;
     }
@@ -211,8 +216,9 @@ pub(crate) fn begin_groups(
     Ok(first.finish()?)
 }
 
-/// Takes the rows of a restore point's full copy and applies the log. Returns where it ends, and how many commands it
-/// had.
+/// Loads the rows of a restore point's full copy and applies the log, discarding the entries that `verdicts` names.
+/// Returns where the log ends, and how many commands were applied. The progress is recorded in the state, so that an
+/// interrupted restore can resume.
 async fn replay_log(
     archive: &Archive,
     point: &RestorePoint,
@@ -231,7 +237,7 @@ async fn replay_log(
         }
     };
 
-    // Rows can be written twice, so the record stays while the next object is taken.
+    // Writing a row twice is harmless, so the progress is recorded only after each whole object of the copy.
     let take = async |_: u32, rows: Vec<(Vec<u8>, Bytes)>| Ok::<_, Problem>(replay.take(rows)?);
     read_rows_after(archive, copy, progress.copy_parts, take, |number| {
         progress.copy_parts = number;
@@ -372,7 +378,8 @@ pub(crate) async fn end_of_copy(archive: &Archive, copy: &Copy) -> Result<End, P
     })
 }
 
-/// The same as [`read_log`] from a later part on. `reached` gets the end of each part whose commands were all applied.
+/// Reads the log parts after `end` up to the number `last`, checks their hash chain, and passes each group's commands
+/// to `apply` in batches. `reached` gets the end of each part whose commands were all applied. Returns the last end.
 async fn read_log_after(
     archive: &Archive,
     copy: &Copy,

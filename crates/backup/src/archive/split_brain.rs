@@ -68,7 +68,8 @@ impl Archive {
             _ => {}
         }
 
-        // The records of releases show the other restored clusters.
+        // A restored cluster begins to serve when an operator releases it. Each release leaves a numbered object with
+        // the cluster's id, so these show the other restored clusters.
         loop {
             let name = self.name(&release_name(check.releases + 1));
             let read = self
@@ -82,6 +83,7 @@ impl Archive {
 
             check.releases += 1;
             match String::from_utf8_lossy(&content).trim() {
+                // An earlier release of this cluster has failed halfway.
                 cluster if cluster == own_cluster => check.has_own = true,
                 cluster if check.known.iter().any(|known| known.cluster == cluster) => {}
                 cluster => check.known.push(ConflictingCluster {

@@ -13,14 +13,16 @@ pub struct Span {
 }
 
 impl Archive {
-    /// The recovery windows, oldest first. `copies` and `end` are the results of [`Archive::copies`]
-    /// and [`Archive::end`].
+    /// The recovery windows, which are the time spans to which a restore is possible, oldest first. `copies` and `end`
+    /// are the results of [`Archive::copies`] and [`Archive::end`].
     ///
     /// # Errors
     /// If something cannot be read.
     pub async fn spans(&self, copies: &[Copy], end: Option<&End>) -> Result<Vec<Span>, Problem> {
         let mut spans: Vec<Span> = Vec::new();
         for (index, copy) in copies.iter().enumerate() {
+            // `unbroken_since` identifies a stretch of the log without gaps. `is_broken`: there is a gap after this
+            // copy.
             let mut later = copies.iter().skip(index + 1);
             let next_in_same_log = later
                 .clone()
@@ -29,7 +31,7 @@ impl Archive {
             let is_broken = end.is_some_and(|end| end.unbroken_since != copy.unbroken_since);
             let to_ns = match next_in_same_log {
                 Some(next) if !is_broken => next.taken_ns,
-                // A log may break before it has come up to its last copy.
+                // The log may have a gap before it reaches the next copy, so search it for its last restore point.
                 _ => {
                     let first_after_gap =
                         later.find(|later| later.unbroken_since != copy.unbroken_since);
@@ -66,9 +68,10 @@ impl Archive {
         while last > copy.after {
             let part = self.part(last).await?.content;
             if part.unbroken_since != copy.unbroken_since {
-                // This part belongs to a later unbroken log that has no full copy. Skip all of that log.
+                // This part is behind a gap, in a stretch of the log that has no full copy. Skip that whole stretch.
                 last = part.unbroken_since.saturating_sub(1).min(last - 1);
             } else if !copy.is_reached_by(&part) {
+                // This part ends before the copy's rows, and so do all earlier ones.
                 break;
             } else if part.is_complete {
                 return Ok(part.taken_ns.max(copy.taken_ns));

@@ -22,7 +22,8 @@ pub struct ArchiveSummary {
 }
 
 impl Archive {
-    /// Reads every object that a restore may need.
+    /// Reads and checks every object that a restore may need, and summarises the archive. Without the key, encrypted
+    /// blocks are not decoded, and the summary's `is_opened` is false.
     ///
     /// # Errors
     /// If one is missing or damaged.

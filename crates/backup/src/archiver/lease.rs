@@ -35,7 +35,8 @@ impl Archiver {
         }
     }
 
-    /// Tries once to renew the lease, or fences the cluster if the archive is closed. Returns the pause before the next attempt.
+    /// Tries once to renew the lease, without which this node refuses work. It is renewed if no promoted standby has
+    /// closed the archive; otherwise this cluster is fenced as superseded. Returns the pause before the next attempt.
     pub(super) async fn renew_lease<R: Runtime>(&self) -> Duration {
         let Some(record) = self.leased_record() else {
             self.node.drop_unneeded_archive_lease();
@@ -49,6 +50,7 @@ impl Archiver {
         let asked_at = self.node.uptime();
         let timeout = period.min(CHECK_TIMEOUT.get());
         match R::timeout(timeout, self.confirmed_successor(&record)).await {
+            // The archive names no successor, so it is still open.
             Ok(Ok(None)) => {
                 self.node.extend_archive_lease(ArchiveLease {
                     begun_ns: record.begun_ns,
@@ -62,8 +64,9 @@ impl Archiver {
                 }
                 period
             }
-            // One node's credentials or network must not stop the shards that it leads. The log upload and the preflight check
-            // report the store's error.
+            // This node could not read the archive, and takes over another node's lease instead. One node's credentials
+            // or network must not stop the shards that it leads. The log upload and the preflight check report the
+            // store's error.
             Ok(Err(_)) | Err(_) => {
                 let peer_lease = self.node.archive_lease_of_peers().await;
                 let peer_lease = peer_lease.filter(|lease| lease.begun_ns == record.begun_ns);

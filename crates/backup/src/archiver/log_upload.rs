@@ -63,6 +63,8 @@ pub struct LogUploader<'a, R: Runtime> {
 }
 
 impl<'a, R: Runtime> LogUploader<'a, R> {
+    /// Prepares to continue an archive that has these complete `copies`, and whose log ends at `end` if it has begun.
+    /// Without a `retention`, nothing expires.
     pub fn new(
         archiver: &'a Archiver,
         archive: Archive,
@@ -91,7 +93,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         }
     }
 
-    /// Uploads until an error occurs that retrying does not fix.
+    /// Uploads the log up to each restore point in turn, and starts full copies and expiry when they are due. Returns
+    /// only with an error that retrying does not fix.
     pub async fn run(mut self) -> Result<(), ArchiverError> {
         if let Some(copy) = self.copies.last() {
             let parts = self.archive.parts_from(copy.after + 1).await?;
@@ -124,6 +127,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                         component = "archive",
                         "the log was purged before it was archived, so the archive has a gap"
                     );
+                    // Start a new contiguous log, which makes a full copy due.
                     self.begin().await?;
                     self.report_spans().await?;
                 }
@@ -232,6 +236,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         let Some(mut next) = self.end.as_ref().map(End::next) else {
             return Ok(UploadOutcome::LogPurged);
         };
+        // `after` is the index up to which a group is archived. It is `None` for a new shard.
         for group in &point.groups {
             let mut after = self.end.as_ref().and_then(|end| end.upto(group.group));
             sometimes!(after.is_none(), "archive: the log of a new shard began");
@@ -278,8 +283,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
 
     /// Uploads the next part of the log, retrying for as long as it takes. Returns the new end of the archive.
     ///
-    /// `is_complete` says that the part ends at `point`. Only such a part may be marked as fenced, which tells a standby that it
-    /// has everything.
+    /// `is_complete` says that the part ends at `point`. Only such a part may be marked as fenced, which tells a
+    /// standby that the cluster has stopped taking writes for a switchover, so that the archive has everything.
     async fn put(
         &mut self,
         mut next: Next,
@@ -321,7 +326,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             self.reporter.fenced(fence.epoch);
         } else if fence.phase() == Phase::Lifting && self.archiver.node.fence().epoch <= fence.epoch
         {
-            // The archive no longer ends at a fenced restore point, so no standby takes itself for complete.
+            // An operator is lifting the fence. The archive no longer ends at a fenced restore point, so no standby can
+            // assume that it has everything, and the fence can be removed.
             sometimes!("fence: about to be lifted");
             self.archiver
                 .node

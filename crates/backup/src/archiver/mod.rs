@@ -119,14 +119,16 @@ impl Archiver {
         Ok(((self.open_store)(&record.address)?, key))
     }
 
-    /// Continues an archive until an error occurs.
+    /// Opens the archive, then creates restore points and uploads the log until an error occurs. Returns `Ok` at once
+    /// if this node is no longer to write it.
     async fn archive<R: Runtime>(
         &self,
         original: &ArchiveRecord,
         reporter: &Arc<StatusReporter>,
     ) -> Result<(), ArchiverError> {
         let epoch = self.node.fence().epoch;
-        // Read the settings again, since an earlier attempt may have opened the archive.
+        // Read the settings again, since an earlier attempt may have set `is_open`, which says that the archive was
+        // created.
         let Some(record) = self.still_to_write(original) else {
             return Ok(());
         };
@@ -134,7 +136,7 @@ impl Archiver {
         let (archive, copies, end) =
             Archive::open(store, &self.node.cluster_id(), key, !record.is_open).await?;
 
-        // A promoted standby has closed the archive. If this cluster was writing it, it is superseded.
+        // A promoted standby has closed the archive. If this cluster was writing it, it is fenced as superseded.
         if let Some(successor) = end.as_ref().and_then(|end| end.successor.clone()) {
             if record.is_open {
                 self.supersede(epoch, successor.clone()).await?;

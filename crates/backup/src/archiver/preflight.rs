@@ -25,8 +25,12 @@ struct Denial {
 }
 
 impl Denial {
-    /// Updates the `current` denial with the result of a check, and returns the error to report.
-    /// `delay` is how long all nodes take to check.
+    /// Updates the `current` denial, a period in which the store denies access to this node, with the result of a
+    /// check. Returns the error to report. `delay` is how long all nodes take to check.
+    ///
+    /// A reported error lets another node take over as the archiver. If all nodes are denied, the archiver must stay,
+    /// since only it retains the log. So it reports a denial `delay` later than the others, and withdraws it `delay`
+    /// earlier.
     fn weigh(
         current: &mut Option<Self>,
         problem: Option<Problem>,
@@ -56,7 +60,7 @@ impl Denial {
     }
 }
 
-/// Reports the result of each check to the node, forever.
+/// Checks periodically whether this node could write the archive, and reports each result to the node, forever.
 pub async fn watch<R: Runtime>(archiver: &Archiver) {
     let Archiver { node, schedule, .. } = archiver;
     // Until the archive is open, only the leader reports on it, and `backup start` waits for that.

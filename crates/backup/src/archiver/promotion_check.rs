@@ -22,8 +22,9 @@ pub(super) const CHECK_TIMEOUT: Knob<Duration> = Knob::near(
 );
 
 impl Archiver {
-    /// Ends the hold of a starting node, unless a standby was promoted. In that case [`Archiver::run`] ends it, once the cluster
-    /// is fenced.
+    /// Checks whether a standby was promoted, which a starting node must rule out before it accepts work. If none was,
+    /// or the archive cannot be read, the node may go on. Otherwise it is held until [`Archiver::run`] has fenced the
+    /// cluster.
     pub async fn check_at_start<R: Runtime>(&self) {
         // A node that serves before it has a lease would refuse its first callers.
         self.renew_lease::<R>().await;
@@ -37,10 +38,12 @@ impl Archiver {
             }
         });
         match answer.await {
+            // The archive names the promoted standby as this cluster's successor.
             Ok(Some(Some(_))) => {
                 sometimes!("fence: a starting node finds the archive closed");
                 return;
             }
+            // The archive names no successor.
             Ok(Some(None)) => {}
             Ok(None) | Err(_) => tracing::warn!(
                 component = "archive",

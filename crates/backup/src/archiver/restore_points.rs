@@ -79,7 +79,7 @@ pub async fn first<R: Runtime>(node: &dyn ArchiveSource) -> Result<BackupPoint, 
 }
 
 impl RestorePoints {
-    /// Creates restore points forever.
+    /// Creates a restore point at the interval `every`, and queues it for the log upload, forever.
     pub async fn run<R: Runtime>(
         &self,
         archiver: &Archiver,
@@ -88,6 +88,8 @@ impl RestorePoints {
     ) {
         let Archiver { node, schedule, .. } = archiver;
         let mut failures = 0;
+        // The epoch of the switchover fence at the last restore point. A pause ends early if the cluster has been
+        // fenced since, or its fence is being lifted.
         let mut epoch = 0;
 
         loop {

@@ -51,7 +51,8 @@ impl Standby {
         Ok(())
     }
 
-    /// Applies the next part from the spool, and records the new position in the rows.
+    /// Applies the next log part from the spool, the local store of downloaded parts, and records the new position in
+    /// the rows.
     async fn apply_next_part<R: Runtime>(&mut self) -> Result<(), StandbyError> {
         let position = &self.position;
         let number = position.part.0 + 1;
@@ -69,6 +70,7 @@ impl Standby {
             by_group.entry(block.group).or_default().extend(commands);
         }
 
+        // Normally an entry that fails stalls the standby. A promotion that accepts loss discards such entries instead.
         let apply = if position.forced.is_some() {
             Replay::force
         } else {
@@ -76,6 +78,7 @@ impl Standby {
         };
         let work = by_group.into_iter().map(|(group, commands)| {
             let rows = self.rows.clone();
+            // The entries that the primary discarded must be discarded here too.
             let discarded = self.backlog.verdicts.of(group);
             sometimes!(
                 !discarded.is_empty(),
@@ -96,7 +99,7 @@ impl Standby {
         let position = &mut self.position;
         let end = part.end();
         position.part = (number, end.sum.clone());
-        // Parts behind a full copy may be of earlier restore points.
+        // The part becomes the standby's restore point only if it completes one that is not older than the full copy.
         if end.is_complete && position.copy.is_reached_by(&end) {
             position.point = Some(End {
                 taken_ns: end.taken_ns.max(position.copy.taken_ns),

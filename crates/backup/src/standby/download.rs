@@ -69,7 +69,7 @@ impl Standby {
             .map_or((*number, sum), |end| (end.number, &end.sum))
     }
 
-    /// Loads the newest full copy, or the rest of the one that it has begun.
+    /// Loads the newest full copy into the rows, or the rest of the copy that an earlier attempt has begun to load.
     pub(super) async fn load_copy<R: Runtime>(&mut self) -> Result<(), StandbyError> {
         let Self {
             archive,
@@ -78,7 +78,7 @@ impl Standby {
             ..
         } = self;
 
-        // Only a copy that the current unbroken log continues can be followed.
+        // Only a copy that has no gap in the log after it can be followed.
         let mut copies = archive.copies().await?;
         let end = archive.end().await?.unwrap_or_default();
         copies.retain(|copy| copy.unbroken_since == end.unbroken_since);
@@ -155,7 +155,8 @@ impl Standby {
             .get()
             .min(self.backlog.bytes + STEP_BYTES.get());
 
-        // A restore point is applied only when all its parts are there, so it may exceed the limit.
+        // A restore point is applied only when all its parts are there, so it may exceed the limit. That ends at a part
+        // from a later release, which cannot be applied here anyway.
         while self.backlog.bytes < limit
             || !(self.backlog.has_restore_point() || self.backlog.later_release.is_some())
         {

@@ -80,7 +80,8 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// Continues with what the rows and the spool have. Sends no request to the archive.
+    /// Opens a standby where it left off. `rows` is its state, and `spool` is the local store of the log parts that it
+    /// has downloaded. Sends no request to the archive.
     ///
     /// # Errors
     /// If they cannot be read.
@@ -117,6 +118,7 @@ impl Standby {
 
     /// Follows the archive until the future is dropped. Returns only with an error that no retry fixes.
     pub async fn follow<R: Runtime>(&mut self) -> StandbyError {
+        // A standby cannot follow again once a promotion is decided, or has begun to discard entries that fail.
         match self.promotion().await {
             Ok(None) if self.position.forced.is_none() => {}
             Ok(_) => return StandbyError::PromotionBegun,
@@ -141,6 +143,7 @@ impl Standby {
                 list_at = started_at + LIST_EVERY.get();
             }
 
+            // Warn once if the store is a replica of the primary's, since a promotion through it would fence nothing.
             if !is_store_checked && is_caught_up {
                 is_store_checked = self.report_replica().await.is_ok();
             }

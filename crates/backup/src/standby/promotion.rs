@@ -237,7 +237,8 @@ impl Standby {
         self.position.point.as_ref().ok_or(StandbyError::NotLoaded)
     }
 
-    /// Closes the archive, and returns the closing part. None if the primary's feature level has no fence.
+    /// Closes the archive by appending a log part that names `cluster_id` as the successor, which keeps the primary
+    /// from writing more. Returns that closing part. `None` if the primary's feature level does not support closing.
     async fn close<R: Runtime>(
         &mut self,
         mode: PromotionMode,
@@ -261,8 +262,9 @@ impl Standby {
                 return Err(StandbyError::Closed(successor));
             }
 
-            // A planned promotion needs a fenced restore point at the end. If catching up finds later parts than `last`, the
-            // closing part does not get its number.
+            // A planned promotion must lose nothing, so the last restore point must be one at which the primary was
+            // fenced. If catching up finds parts after `last`, the next number is taken, and the closing below loses
+            // the race.
             if mode == PromotionMode::Planned {
                 self.catch_up::<R>(mode).await?;
                 if !self.point()?.is_fenced || self.position.forced.is_some() {
@@ -270,6 +272,7 @@ impl Standby {
                 }
             }
 
+            // The last part is this standby's own closing part. Copy it to the fixed name that the primary checks.
             if last.content.successor.is_some() {
                 self.archive.publish_closing(stored).await?;
                 return Ok(Some(last.end()));
@@ -289,6 +292,7 @@ impl Standby {
     ) -> Result<Option<String>, StandbyError> {
         let accepts_loss = mode != PromotionMode::Planned;
         loop {
+            // `Ok(true)` means that there is nothing more to download.
             let downloaded = if mode == PromotionMode::WithoutArchive {
                 Ok(true)
             } else {
@@ -306,7 +310,8 @@ impl Standby {
                 applied = self.apply::<R>().await;
             }
 
-            // A part of a later release begins no restore point here. Any other failure may have left half of one.
+            // A part from a later release is refused before any of its restore point is applied, so the rows are
+            // consistent. Any other failure may have left half of a restore point.
             if !matches!(
                 applied,
                 Ok(()) | Err(StandbyError::Archive(Problem::TooNew { .. }))

@@ -38,6 +38,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     }
 }
 
+/// Reads the commands after the index `after` and up to `upto`, until they have about `PART_BYTES`. The result says
+/// how far it got. `None` if the log has been purged beyond `after`. It blocks.
 fn read(log: &GroupLog, after: Option<u64>, upto: u64) -> Result<Option<LogPart>, StorageError> {
     // Entry 0 has the founding members, and no command.
     let mut next = after.unwrap_or_default() + 1;
@@ -60,6 +62,7 @@ fn read(log: &GroupLog, after: Option<u64>, upto: u64) -> Result<Option<LogPart>
             }
             next = entry.log_id.index + 1;
 
+            // Raft's own entries are left out, and so are checkpoints, which only make the replicas hash their rows.
             if let Payload::Normal(command) = entry.payload
                 && !digests::is_checkpoint(&command.0)
             {

@@ -141,7 +141,8 @@ impl CommitFloor {
         self.ask_again(peers, group, None);
     }
 
-    /// Begins another round, if a node has yet to answer and no round is under way.
+    /// Asks the other nodes again what is committed, in case this replica was started from an old copy of its
+    /// directory. It begins another round of questions only if a node has yet to answer and no round is under way.
     ///
     /// `caller` is the candidate or leader that has called this replica, and gets one round only. It is None if this
     /// replica wants to stand for election.
@@ -152,6 +153,7 @@ impl CommitFloor {
         caller: Option<LeaderId>,
     ) {
         let mut inquiry = lock(&self.inquiry);
+        // There is no inquiry any more once the replica has led or followed.
         let Some(inquiry) = inquiry.as_mut() else {
             return;
         };
@@ -180,7 +182,8 @@ impl CommitFloor {
         *lock(&self.inquiry) = None;
     }
 
-    /// Runs one round: asks all nodes, and retries those that run and have not answered, until [`WAIT_MAX`] is used up.
+    /// Runs one round of questions: asks all nodes what is committed, and raises the floor, which is the latest commit
+    /// that this replica knows of. Retries the nodes that run and have not answered, until [`WAIT_MAX`] is used up.
     async fn round<R: Runtime>(&self, peers: &Peers<R>, group: u32) {
         let round_start = R::Instant::now();
         let mut nodes = peers.nodes();
@@ -259,8 +262,9 @@ impl CommitFloor {
             .is_some_and(|inquiry| inquiry.is_asking)
     }
 
-    /// Passes the question of node `from` on to the other nodes, and raises the floor here to their answers. The starting
-    /// replica cannot ask them itself: an old copy knows neither new members nor new addresses.
+    /// Passes a starting replica's question for the last commit on to the other nodes, and raises the floor here, the
+    /// latest known commit, to their answers. The replica at `from` cannot ask them itself: if it is an old copy, it
+    /// knows neither new members nor new addresses.
     pub async fn pass_on<R: Runtime>(
         &self,
         peers: &Peers<R>,

@@ -10,8 +10,9 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, stream};
 use mainstay_runtime::{Runtime, Select2, select2};
 
-/// Filters a stream of appends: it drops each commit notice that another append follows within this time. Heartbeats and probes look like
-/// notices, but are the last of their streams, and so are not held up.
+/// Filters a stream of appends: it drops each commit notice, an append without entries, that another append follows
+/// within `delay_max`. Heartbeats and probes look like notices, but are the last of their streams, and so are not
+/// held up.
 pub(super) fn thinned<R: Runtime, T: Send>(
     appends: impl Stream<Item = T> + Send + Unpin,
     is_notice: fn(&T) -> bool,

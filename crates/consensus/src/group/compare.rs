@@ -67,6 +67,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// As [`Group::propose`]; [`Error::Unknown`] if the rows here could not be hashed in time.
     pub async fn compare(&self, timeout: Duration) -> Result<Comparison, Error> {
         let deadline = R::Instant::now() + timeout;
+        // Each replica hashes its rows when it applies this entry.
         let index = self.propose_checkpoint().await?;
 
         let members = self.members();
@@ -103,7 +104,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             "who answered is judged, so that no damaged replica goes on"
         );
 
-        // Too few answers for a majority show no difference if they are all the same.
+        // If the answers are all the same but too few for a majority, their nodes count as silent, not as differing.
         let distinct_digests: BTreeSet<u64> = node_digests.values().copied().collect();
         if distinct_digests.len() <= 1 && majority_digest.is_none() {
             comparison.silent.append(&mut comparison.differ);

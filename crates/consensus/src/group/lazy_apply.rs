@@ -35,7 +35,9 @@ impl<I: Copy + Ord + std::ops::Add<Duration, Output = I>> ApplyPacer<I> {
         }
     }
 
-    /// Whether an append that ends with the entry `last` passes its commit index on. If so, the next interval begins.
+    /// Whether a follower passes an append's commit index on to openraft, which then applies up to it. Passing it on
+    /// only once in an interval lets a busy follower apply in large batches. `last` is the entry with which the append
+    /// ends. If the result is true, the next interval begins.
     pub fn passes(
         &self,
         now: I,
@@ -53,7 +55,8 @@ impl<I: Copy + Ord + std::ops::Add<Duration, Output = I>> ApplyPacer<I> {
         }
         state.due = Some(now + self.interval);
 
-        // An awaited commit is done once the replica both has its entry and knows that it is committed.
+        // A read may wait for a commit that a heartbeat has named. It is awaited, and nothing is held back, until the
+        // replica both has its entry and knows that it is committed.
         let awaited = if has_entries {
             state.awaited
         } else {

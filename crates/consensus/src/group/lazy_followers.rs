@@ -47,7 +47,9 @@ impl<R: Runtime, M: Machine> LazyFollowers<R, M> {
         self.metrics.get_or_init(|| metrics);
     }
 
-    /// How long a follower's next append waits, after one that ended at the index `sent`. None if the follower is not lazy.
+    /// How long a follower's next append waits, after one that ended at the index `sent`, so that it gets fewer and
+    /// larger appends. A follower is *lazy* in this way if the leader's CPUs are busy, it has nearly all entries, and a
+    /// majority commits without it. `None` if it is not lazy.
     pub(super) fn pause(&self, follower: u64, sent: u64) -> Option<Duration> {
         let metrics = self.metrics.get()?;
         let is_busy = self.log.cpu_load() >= CpuLoad::Busy || ALWAYS.get();

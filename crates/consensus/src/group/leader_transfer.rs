@@ -57,12 +57,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         }
 
         self.wake().await?;
+        // Allow for two election timeouts, and for the disk syncs that an election needs.
         let deadline = R::Instant::now()
             + 2 * self.0.config.election.1
             + ELECTION_SYNCS * self.0.node_log.syncs().take();
         self.wait_for_lag(to, deadline).await?;
 
-        // A leader that has handed over makes no offer to quiesce in this term.
+        // After a hand-over, this node must not offer in this term to quiesce the group, which would stop its
+        // heartbeats.
         self.0.quiescence.hand_over(term);
         self.0
             .raft
@@ -80,6 +82,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 
             if let Select2::Second(()) = select2(changed, R::sleep_until(deadline)).await {
                 sometimes!("leader transfer: target did not take over in time");
+                // openraft cannot abort a transfer, and would go on refusing proposals, so this node ends its term.
                 self.step_down(term, to).await?;
                 return Err(Error::Members(format!(
                     "node {to} did not take over in time"

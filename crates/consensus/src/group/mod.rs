@@ -197,6 +197,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let position = recover(&group_log, &log, &machine).await?;
         check_log_matches_state(&group_log, &position)?;
 
+        // A new group gets a first entry that names its founding members.
         if peers.is_some() && group_log.is_new() && position.applied.is_none() {
             group_log.clone().found(&config.founders).await?;
         }
@@ -204,6 +205,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let applier_alive = Arc::new(Semaphore::new(0));
         let changes = Arc::<Changes>::default();
         changes.applied(position.applied.map_or(0, |applied| applied.leader_id.term));
+        // A replica whose rows were in doubt before a restart must not serve them now.
         let quarantine = stored_quarantine(id, &machine)?;
         let digests = Arc::<Digests>::default();
         let mut applier = Applier {
@@ -293,6 +295,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let group = Self(Arc::new(inner));
         match group.join().await {
             Ok(()) => {
+                // From now on a storage error stops the node, instead of failing the start.
                 health.serves();
                 Ok(group)
             }
@@ -303,7 +306,10 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         }
     }
 
-    /// Begins to take part in the group. The only member leads, unless another node knows of later commits.
+    /// Begins to take part in the group. Without peers, or as the only member, this node leads at once.
+    ///
+    /// The data directory may be an old copy, so the replica first asks the other nodes for the latest commit, its
+    /// *floor*. An only member whose log ends before that leads only later, if no leader has called it by then.
     async fn join(&self) -> Result<(), Error> {
         let inner = &*self.0;
         let Some(peers) = &inner.peers else {
@@ -441,7 +447,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         outcome
     }
 
-    /// Admits a proposal, hands it to openraft, and waits for its outcome.
+    /// Admits a proposal, hands it to openraft, and waits for its outcome. With a `term`, it is accepted only while
+    /// this node leads in that term.
     async fn replicate(&self, term: Option<u64>, data: Bytes) -> Result<M::Reply, Error> {
         let inner = &*self.0;
         if data.len() > PROPOSAL_BYTES_MAX {
@@ -461,6 +468,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 .ok_or(Error::Unknown)?
                 .map_err(RaftError::APIError)
         } else {
+            // This waits while a write barrier is raised for a restore point. A quiesced group must then resume its
+            // heartbeats.
             let _in_flight = inner.barrier.begin_proposal().await;
             self.wake().await?;
             if let Some(term) = term {
@@ -610,7 +619,8 @@ async fn lead_if_left_alone<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
     }
 }
 
-/// Restores the quarantine or dormancy that an earlier process of this replica has persisted.
+/// Restores what an earlier process of this replica has persisted: a quarantine, in which its rows are in doubt until
+/// they are rebuilt, or dormancy, in which it has no rows because its node is no member.
 fn stored_quarantine<M: Machine>(
     group: u32,
     machine: &Arc<M>,
@@ -655,9 +665,11 @@ async fn recover<R: Runtime, M: Machine>(
     }
 }
 
-/// Reacts to every change that openraft reports, until the group ends: it wakes the group, passes new addresses to the
-/// peers, and wakes the tasks that wait for a change of leadership. It also spawns the rebuild of a quarantined replica,
-/// and the replacement of a withheld candidacy.
+/// Reacts to every change that openraft reports, until the group ends: it ends the group's quiescence, passes new
+/// addresses to the peers, and wakes the tasks that wait for a change of leadership.
+///
+/// It also spawns the rebuild of a quarantined replica. And if the replica's requests for votes were withheld, since
+/// it may have led in that term and forgotten it, it spawns a new candidacy in a later term.
 async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
     let Some(mut receiver) = group.upgrade().map(|group| group.raft.server_metrics()) else {
         return;

@@ -210,6 +210,7 @@ type T<R, M> = Types<R, <M as Machine>::Reply>;
 impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
     type Network = Peer<R, M>;
 
+    /// Creates openraft's client for the member `id`. Its address from the membership is used only if none is known.
     async fn new_client(&mut self, id: u64, address: &Address) -> Peer<R, M> {
         if let Some(peers) = &self.peers
             && peers.address(id).is_none()
@@ -288,9 +289,10 @@ fn garbled<R: Runtime, P: Send + Sync + 'static>(
 }
 
 impl<R: Runtime, M: Machine> Peer<R, M> {
-    /// Reserves the memory of a large append, waiting if need be. If the append holds the placeholder of a large entry, this
-    /// reads the entry from disk. The placeholder stays if the follower is down or the entry is gone, and [`Self::append`]
-    /// then fails.
+    /// Prepares an append for sending. Returns the memory reserved for it if it is large, waiting for that if need be.
+    ///
+    /// In place of a large entry, openraft gets a placeholder from the log. This replaces it by the entry from disk.
+    /// The placeholder stays if the follower is down or the entry is gone, and [`Self::append`] then fails.
     async fn prepare(&self, entries: &mut Vec<LogEntry>) -> Option<Reservation> {
         let Some(id) = entries
             .first()
@@ -313,6 +315,7 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
         match Box::pin(self.log.clone().load_chunk::<R>(id.index..id.index + 1)).await {
             Ok(read) if read.first().is_some_and(|entry| entry.log_id == id) => *entries = read,
             Ok(_) => {}
+            // This stops the node if the group has started.
             Err(error) => drop(self.log.health().failed(error)),
         }
         memory
@@ -333,6 +336,8 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
 
         async move {
             let mut append = Append::from(request);
+            // openraft does not purge entries while it sends them. Failing here lets an overdue purge go ahead, and the
+            // follower then gets a snapshot.
             if append
                 .entries
                 .first()
@@ -358,7 +363,9 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                 .map(|entry| entry.log_id)
                 .or(append.prev);
             sent.record(node);
-            // This is checked before the append is sent: an acknowledgement that comes meanwhile may be newer than the answer.
+            // If the follower has acknowledged `prev` to this leader, a conflict means that it has lost entries. This
+            // is checked before the append is sent: an acknowledgement that comes meanwhile may be newer than the
+            // answer.
             let must_match = append
                 .prev
                 .is_some_and(|prev| acknowledged.has(append.vote.leader_id, prev));
@@ -442,6 +449,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         Ok(self.append(request).await?.into())
     }
 
+    /// Sends openraft's appends to the follower, several at a time, and returns their answers in order.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -472,6 +480,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
                 let request = input.next().await?;
                 let is_stale =
                     request.entries.is_empty() && request.prev_log_id < peer.log.tail().purged();
+                // On a busy leader, a follower that commits do not need gets its next append after a pause.
                 let pause = request
                     .entries
                     .last()
@@ -533,6 +542,8 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         Ok(answer)
     }
 
+    /// Sends this replica's whole state to the follower, and returns the follower's vote. openraft's snapshot has only
+    /// a position; the rows are read from the store while they are sent.
     async fn full_snapshot(
         &mut self,
         vote: Vote,

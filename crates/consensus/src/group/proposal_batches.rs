@@ -89,7 +89,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             let is_first = next.is_none();
             let batch = next.get_or_insert_with(Batch::new);
 
-            // While the group is stalled, callers time out and others come. Their places are freed once they are half of the batch.
+            // While the group is stalled, callers time out and others come. Each caller that still waits holds a clone
+            // of `waiting`. The proposals of the others are dropped once they are half of the batch.
             if batch.proposals.len() >= 2 * Arc::strong_count(&batch.waiting) {
                 batch
                     .proposals
@@ -122,6 +123,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 continue;
             }
 
+            // A command whose caller has gone is not proposed.
             for (command, responder) in proposals {
                 let Some(command) = command.upgrade() else {
                     continue;
@@ -135,7 +137,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                     .await;
             }
 
-            // The next batch gathers while this one is replicated and applied.
+            // The next batch gathers while this one is replicated and applied. `answered` resolves when the last clone
+            // of `waiting` is dropped, that is, when every caller has its outcome or has gone.
             drop((in_flight, waiting));
             if self.is_busy() {
                 let _in_time = R::timeout(WAIT_MAX.get(), answered).await;

@@ -84,6 +84,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             ..
         } = &*self.0;
         let _one_at_a_time = compacting.lock().await;
+        // The limits in bytes need the sizes of the entries that an earlier process wrote.
         log.clone().measure::<R>().await;
 
         // A snapshot copies nothing. It only tells openraft how far the state is durable.
@@ -150,6 +151,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 .saturating_sub(more)
         };
         let by_bytes = |last: u64, bytes: u64| log.tail().sizes().cut_to(last, bytes);
+        // The entries that are kept in any case, since a peer may turn out to be behind.
         let for_anyone = by_entries(0).max(by_bytes(snapshot, limits.always));
 
         // The entries that the slowest follower lacks.
@@ -166,6 +168,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             .max(by_entries(config.hold_entries))
             .max(by_bytes(previous, limits.for_peers));
 
+        // The entries that are pinned: the backup archive may lack them, or the replica may have to apply them again.
         let pinned = pins
             .iter()
             .map(|pin| pin.load(Ordering::Relaxed))

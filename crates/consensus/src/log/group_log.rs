@@ -57,7 +57,8 @@ pub(crate) struct GroupLog {
 }
 
 impl GroupLog {
-    /// Reads the log's bounds, vote and commit index from the store. It blocks. All earlier operations of the group must have been written.
+    /// Reads the log's bounds, vote and commit index from the store. It blocks. All earlier operations of the group
+    /// must have been written. `old_reads` has the node's permits for reading entries that an earlier process wrote.
     pub fn open(
         id: u32,
         store: Arc<dyn LogStore>,
@@ -66,6 +67,7 @@ impl GroupLog {
         old_reads: Arc<Semaphore>,
     ) -> Result<Arc<Self>, StorageError> {
         let bounds = store.bounds(id)?;
+        // The purge mark is the whole log id of the last purged entry, and must agree with the purged index.
         let purged = bounds.purge_mark.map(codec::read_log_id).transpose()?;
         if bounds.purged != purged.map(|purged| purged.index) {
             return Err(StorageError::Corrupt(format!(
@@ -155,7 +157,8 @@ impl GroupLog {
         R::disk(move || self.read_chunk(range, usize::MAX)).await
     }
 
-    /// Reads a chunk for a follower. A large entry comes alone, and as a [placeholder](super::large_entries).
+    /// Reads the first entries of a range for a follower. A large entry comes alone, and as a
+    /// [placeholder](super::large_entries), so that it takes no memory until it can be sent.
     async fn load_for_follower<R: Runtime>(
         self: Arc<Self>,
         range: Range<u64>,
@@ -212,6 +215,7 @@ impl GroupLog {
     /// Reads the entries of a range that the log has, up to the one that reaches `bytes_max`. It may block.
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<LogEntry>, StorageError> {
         loop {
+            // `stored` is the range that only the store has, and `held` are the entries after it, which are in memory.
             let parts = self.tail().read(range.clone());
             if parts.stored.is_empty() {
                 return Ok(within(parts.held, bytes_max));
@@ -522,6 +526,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
 }
 
 impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapter<R, P> {
+    /// Reads the entries of a range, in chunks. Once the log has been replayed at the start, commands come as blanks.
     async fn try_get_log_entries<B: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: B,
@@ -551,6 +556,7 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
         Ok(self.log.tail().vote())
     }
 
+    /// Streams the entries of a range, with only one chunk in memory at a time.
     async fn entries_stream<B>(
         &mut self,
         range: B,
@@ -630,6 +636,7 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogStorage<Types<R, P>> for Adapt
         Ok(self.log.tail().committed())
     }
 
+    /// Queues entries for the log writer. They can be read on return, and `callback` is called when they are durable.
     async fn append<I>(
         &mut self,
         entries: I,

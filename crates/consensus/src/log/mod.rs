@@ -310,14 +310,15 @@ impl<R: Runtime> Writer<R> {
             self.gather(&mut batch);
             keep_last_commits(&mut batch);
 
-            // Lazy operations stay in the batch until another one needs a sync.
+            // Lazy operations, which only store a commit index, stay in the batch until another one needs a sync.
             let urgent_count = batch.iter().filter(|queued| !queued.item.is_lazy()).count();
             if urgent_count == 0 {
                 continue;
             }
             policy.record(urgent_count > 1);
 
-            // In a cluster the appends to followers must leave during the sync, so the write must not block this thread.
+            // With a lone client, the write may block this thread. In a cluster it must not, since the appends to
+            // followers must leave during the sync.
             let begun = R::Instant::now();
             let is_lone_client =
                 !policy.should_yield() && !self.shared.has_peers.load(Ordering::Relaxed);
@@ -360,7 +361,8 @@ impl<R: Runtime> Writer<R> {
         }
     }
 
-    /// Writes and syncs a batch, and then notifies its waiters. If the disk fails, the node stops.
+    /// Writes and syncs a batch, and then notifies its waiters. If the disk fails, the node stops. `is_lone_client`
+    /// says that the node has nothing else to do meanwhile, so that a small write to a fast disk may block this thread.
     async fn write(&self, mut batch: Vec<QueuedItem>, is_lone_client: bool) {
         sometimes!(
             batch.len() >= BATCH_OPERATIONS.get(),

@@ -273,6 +273,7 @@ impl<R: Runtime> Link<R> {
         } else {
             (&self.calls_under_way, calls_max(service))
         };
+        // The call is counted even if it is refused. The guard takes the count back in either case.
         let is_full = under_way.fetch_add(1, Ordering::Relaxed) >= most;
         let (answer, receiver) = oneshot::channel();
         let _guard = CallGuard {
@@ -402,7 +403,7 @@ impl<R: Runtime> Link<R> {
         );
         let ended = select2(watch, talk).await;
 
-        // Only an end of the stream counts as a reset. Silence, and a close by this node, do not.
+        // Only an end of the stream is counted as a broken connection. Silence, and a close by this node, are not.
         if let (Select2::Second(_), Some(peers)) = (&ended, peers.upgrade()) {
             peers.was_reset(self.node);
         }
@@ -542,6 +543,7 @@ async fn connect<R: Runtime>(
         }
     }
 
+    // The other side is known now, so its frames may have any valid size.
     reader.trust();
     let (reader, writer) = reader.split();
     Ok(PeerConnection {
@@ -575,6 +577,7 @@ pub(super) async fn call_once<R: Runtime>(
     timeout: Duration,
 ) -> Result<PeerResponse, PeerError> {
     let deadline = R::Instant::now() + timeout;
+    // The node id 0 accepts any node.
     let connected = R::timeout_at(deadline, connect(&Arc::downgrade(peers), address, 0)).await;
     let late = || PeerError::Unreachable(format!("{address}: not connected in time"));
     let PeerConnection {

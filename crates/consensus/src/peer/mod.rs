@@ -485,6 +485,7 @@ impl<R: Runtime> Peers<R> {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
+        // This reports the call to the simulator's checks, and does nothing in production.
         mark::tell(|| Fact::Called {
             service,
             body: &body,

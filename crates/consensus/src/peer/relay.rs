@@ -73,7 +73,8 @@ impl Header {
     }
 }
 
-/// Calls node `to` through the node at the other end of a link.
+/// Calls node `to` through the node at the other end of a link. The first byte of the relay's answer says what became
+/// of the call.
 pub(super) async fn call<R: Runtime>(
     inner: &Inner<R>,
     relay: &Link<R>,
@@ -146,7 +147,8 @@ fn deliver<R: Runtime>(inner: &Inner<R>, from: u64, service: u16, body: Bytes) -
     }
 }
 
-/// Passes a call on to its destination, or to this node's own relay for it. The answer begins with the outcome.
+/// Relays a call that came from the node `sender`: passes it on to its destination, or to this node's own relay for
+/// that. The answer begins with a byte that says what became of the call.
 fn forward<R: Runtime>(
     inner: &Inner<R>,
     sender: u64,

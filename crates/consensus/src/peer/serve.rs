@@ -88,7 +88,7 @@ async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSema
 
     let heard = Mutex::new(R::Instant::now());
     let (outbox, mut queue) = Outbox::new();
-    // A greeting has a connection of its own, which the caller closes.
+    // A hello to node 0 only asks which node is here. The caller closes that connection, which is no broken link.
     let link_of = (caller.hello.to != 0).then_some(caller.hello.from);
     let stopped = inner.stopped.clone();
 
@@ -96,7 +96,7 @@ async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSema
     let talk = select2(read, write_queued(&mut writer, &mut queue, |_| true));
     let watch = select2(stopped.closed(), watch_silence::<R>(&heard, None));
 
-    // Only an end of the stream counts as a reset. Silence, and a stop of this node, do not.
+    // Only an end of the stream is counted as a broken connection. Silence, and a stop of this node, are not.
     if let (Select2::Second(_), Some(node)) = (select2(watch, talk).await, link_of) {
         inner.was_reset(node);
     }
@@ -168,7 +168,8 @@ async fn answer_calls<R: Runtime>(
     let mut ponged = R::Instant::now();
 
     loop {
-        // The caller's pings and heartbeats wait behind a large frame, whose bytes stand in for them.
+        // While a large frame arrives, the caller's pings and heartbeats wait behind it. So its bytes count as signs of
+        // life, and are answered with pongs.
         let from = caller.hello.from;
         let progress = || {
             let now = R::Instant::now();
@@ -194,6 +195,7 @@ async fn answer_calls<R: Runtime>(
         match frame {
             Frame::Ping => outbox.offer(Frame::Pong),
             Frame::Cancel { id } => calls.cancel(id),
+            // A node that is not of this cluster may only call the greeting service.
             Frame::Call { id, service, .. }
                 if service != GREETING_SERVICE && !inner.is_member(hello) =>
             {
@@ -201,7 +203,8 @@ async fn answer_calls<R: Runtime>(
                 let _gone = outbox.send(Frame::Refusal { id, reason }, 0).await;
             }
             Frame::Call { id, service, body } => {
-                // At the limit nothing more is read, which pushes back on the caller.
+                // Long polls have a limit of their own. At a limit nothing more is read, which pushes back on the
+                // caller.
                 let limit = if is_wait(service) { &waits } else { &under_way };
                 let Ok(permit) = limit.clone().acquire_owned().await else {
                     return Ok(());

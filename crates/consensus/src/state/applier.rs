@@ -103,7 +103,8 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             .await?;
         }
 
-        // After a quarantine has begun, openraft passes the remaining entries once more.
+        // If a quarantine has begun, openraft passes the remaining entries once more, so they do not count as skipped
+        // yet.
         self.skipped = None;
         Ok(())
     }
@@ -119,6 +120,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         };
 
         if !self.quarantine.is_active() {
+            // Damage leads to a quarantine only if another member has the state. Otherwise it is a storage failure.
             // The applied position of a new group has no members yet: its first batch names them.
             let names_others = |entry: &LogEntry| matches!(&entry.payload, EntryPayload::Membership(members) if members.nodes().count() > 1);
             let can_be_rebuilt = self.can_be_rebuilt() || entries.iter().any(names_others);
@@ -187,6 +189,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             match self.apply_first(rest, &mut responders) {
                 Ok(count) if count == rest.len() => return Ok(()),
                 Ok(count) => rest = &rest[count..],
+                // The outcome of the remaining entries is unknown here, and their proposers are told so.
                 Err(error) => {
                     for responder in responders.flatten() {
                         responder.send(None);
@@ -215,6 +218,8 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         };
 
         sometimes!("apply: about to apply committed entries");
+        // The machine decides how many entries it takes, and asks the closure for the applied position to store with
+        // them.
         let replies = self
             .machine
             .apply(&commands, &|count| codec::position(&position_after(count)))?;

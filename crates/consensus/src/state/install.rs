@@ -77,7 +77,8 @@ impl IncomingSnapshot {
         })
     }
 
-    /// Accepts the next part, and returns the batch that stages it. Fails if it is out of order, or has keys outside `range`.
+    /// Accepts the next part of a snapshot, and returns the batch that stores it beside the replica's own rows. Fails
+    /// if it is out of order, or has keys outside `range`.
     pub fn part(
         &mut self,
         group: u32,
@@ -242,7 +243,8 @@ pub(crate) async fn rebuild<R: Runtime>(
     .await
 }
 
-/// Replaces the state by the staged parts, and purges the log up to the new state. Returns the new applied position.
+/// Installs a snapshot whose parts have all been stored: replaces the state by them, and purges the log up to the new
+/// state. Returns the new applied position.
 pub(crate) async fn run<R: Runtime>(
     log: &Arc<GroupLog>,
     node_log: &Log<R>,
@@ -286,7 +288,8 @@ fn position(range: &StateRange) -> Result<AppliedPosition, StorageError> {
     )
 }
 
-/// Replaces the rows. After a crash before [`finish`], the install is done again.
+/// Replaces the group's rows by those in the stored parts of a snapshot. It sets the flag `INSTALLING`, so that after
+/// a crash before [`finish`] the install is done again.
 fn replace(group: u32, range: &StateRange, staged: &StagedSnapshot) -> Result<(), StorageError> {
     assert!(
         range.to.as_slice() <= &SPACE[..],

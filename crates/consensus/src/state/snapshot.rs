@@ -240,8 +240,9 @@ impl Transfers {
         self.lock().keys().any(|(receiver, _)| *receiver == node)
     }
 
-    /// The lowest index after which a receiver will need the log. To be called once for each compaction, with how far each follower
-    /// is. A receiver counts until it has reached `caught_up`, or stands still.
+    /// The lowest index after which the receiver of a snapshot will need the log. To be called once for each
+    /// compaction, with the matched index of each follower. After its transfer, a receiver counts until it has reached
+    /// `caught_up`, or has made no progress in more than `STALLS_MAX` calls.
     pub fn low_water_mark(&self, matched: &BTreeMap<u64, u64>, caught_up: u64) -> Option<u64> {
         let under_way = self.lock().values().min().copied();
 
@@ -439,6 +440,7 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
                 R::sleep(due - elapsed).await;
             }
         }
+        // This is reached only if the part numbers run out.
         Err(TransferError::Unfit)
     }
 }

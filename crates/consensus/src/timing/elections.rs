@@ -138,8 +138,8 @@ impl<R: Runtime> HeartbeatTimer<R> {
         })
     }
 
-    /// Whether the election timeout, extended by `more`, has expired. If so, this replica counts as standing,
-    /// and the next timeout begins.
+    /// Whether the election timeout, extended by `more`, has expired. The timeout is the leader's lease plus a random
+    /// wait. If it has, this replica counts as standing for election, and the next timeout begins.
     pub fn is_over(&self, timeout: ElectionTimeout, more: Duration) -> bool {
         self.with(|times| {
             let (least, most) = timeout.wait;
@@ -163,6 +163,7 @@ impl<R: Runtime> HeartbeatTimer<R> {
 
             let now = R::Instant::now();
             let is_leader_silent = now - times.heard > timeout.lease + wait + more;
+            // Until `successor_due`, the target of a leader transfer may still be storing its log and its vote.
             let has_expired = is_leader_silent && now >= times.successor_due;
             if has_expired {
                 times.stand(now, timeout);
@@ -181,13 +182,16 @@ impl<R: Runtime> Times<R> {
     }
 }
 
-/// Ticks all replicas of a node, until its peers are stopped.
+/// Ticks all replicas of a node, so that they send heartbeats and begin elections when due, until its peers are
+/// stopped. The ticks slow down while all groups are quiesced and no node has just been lost.
 pub(crate) async fn run<R: Runtime>(weak: WeakPeers<R>) {
     loop {
         let Some(peers) = weak.upgrade() else { return };
         let broken = peers.broken();
         let stopped = peers.stopping();
 
+        // The followers of a node that has just become unreachable stand for election early. After a while that stops,
+        // since there may be no majority.
         let lost: Vec<SilentNode> = peers
             .unreachable()
             .into_iter()

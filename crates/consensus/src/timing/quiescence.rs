@@ -145,7 +145,8 @@ impl<R: Runtime> Quiescence<R> {
     }
 }
 
-/// Makes offers for all groups that this node leads, and checks those of other leaders, until the peers are stopped.
+/// Offers the members of each idle group that this node leads to quiesce it, so that it sends no heartbeats. Also wakes
+/// the quiesced followers here whose leaders have stopped offering. Runs until the peers are stopped.
 pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
     loop {
         R::sleep(OFFER_EVERY.get()).await;
@@ -184,9 +185,10 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
     }
 }
 
-/// Sends offers to one node, and returns the groups whose offers it has accepted. A failed call counts as a refusal of all.
+/// Sends one node the offers to quiesce groups, and returns the groups whose offers it has accepted. A failed call
+/// counts as a refusal of all.
 async fn send_offers<R: Runtime>(peers: &Peers<R>, node: u64, offers: Vec<Offer>) -> Vec<u32> {
-    // Offers stand in for heartbeats, which a withdrawn node must not send.
+    // A withdrawn node sends no heartbeats, so that the others elect new leaders. Offers would stand in for them.
     if peers.is_withdrawn() {
         return Vec::new();
     }

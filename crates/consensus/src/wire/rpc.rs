@@ -119,12 +119,15 @@ impl Append {
         out.freeze()
     }
 
+    /// Decodes an AppendEntries call from a peer. Fails if it is malformed, or its entries do not follow `prev` in
+    /// order.
     pub fn decode(body: Bytes) -> Result<Self, StorageError> {
         let mut input = Input::raw(body, "append call");
         let vote = input.vote()?;
         let prev = input.optional_log_id()?;
         let commit = input.optional_log_id()?;
 
+        // Each entry takes at least the four bytes of its length, which bounds the count and so the allocation.
         let count = input.count(4)?;
         let mut entries: Vec<LogEntry> = Vec::with_capacity(count);
         let mut before = prev;

@@ -62,7 +62,7 @@ pub(super) fn schedule(
         Attributes::ActivityTaskScheduledEventAttributes(event),
     );
 
-    // An eager start must not bypass a pause of the workflow, or the queue's limits and rules.
+    // An eager start must not bypass a pause of the workflow, the queue's limits or the namespace's workflow rules.
     let tx = &mut *completion.tx;
     let run = &mut *completion.run;
     let is_dispatch_paused = run.is_paused() && tx.has(features::TASKS_OBEY_OPERATORS);
@@ -75,6 +75,7 @@ pub(super) fn schedule(
             .push(activity.scheduled_event_id);
     } else {
         activities::dispatch(tx, run, &mut activity);
+        // Set the timer for the activity's next timeout.
         activities::arm(tx, run, &mut activity);
     }
 
@@ -118,6 +119,7 @@ pub(super) fn start_eager(
     scheduled_event_ids: Vec<i64>,
     request: &RespondWorkflowTaskCompletedRequest,
 ) -> CommandResult<Vec<ActivityTaskStarted>> {
+    // Only a queue with a concurrency limit grants permits, and its activities never start eagerly.
     let taker = Taker {
         permit: None,
         instance_key: &request.worker_instance_key,

@@ -63,6 +63,7 @@ pub(super) fn complete(
     command: &Command,
     attributes: &CompleteWorkflowExecutionCommandAttributes,
 ) -> CommandResult<()> {
+    // A run must not close while it has events that the worker has not seen.
     completion.check_all_seen()?;
     // The cause names an activity because Temporal's does.
     completion.check_size(
@@ -97,6 +98,7 @@ pub(super) fn fail(
     command: &Command,
     attributes: &FailWorkflowExecutionCommandAttributes,
 ) -> CommandResult<()> {
+    // A run must not close while it has events that the worker has not seen.
     completion.check_all_seen()?;
     let cause = Cause::BadFailWorkflowExecutionAttributes;
     let Some(failure) = &attributes.failure else {
@@ -145,6 +147,7 @@ pub(super) fn cancel(
     command: &Command,
     attributes: &CancelWorkflowExecutionCommandAttributes,
 ) -> CommandResult<()> {
+    // A run must not close while it has events that the worker has not seen.
     completion.check_all_seen()?;
 
     let event = WorkflowExecutionCanceledEventAttributes {
@@ -169,6 +172,7 @@ pub(super) fn continue_as_new(
     command: &Command,
     attributes: &ContinueAsNewWorkflowExecutionCommandAttributes,
 ) -> CommandResult<()> {
+    // A run must not close while it has events that the worker has not seen.
     completion.check_all_seen()?;
 
     // The workflow type and the task queue stay, unless the command names others.
@@ -235,7 +239,8 @@ fn continued_run(
         given => given,
     };
 
-    // The record has the current priority, which an operator may have changed since the start.
+    // The record has the current priority, which an operator may have changed since the start. Log entries from before
+    // the feature level `FAITHFUL_SUCCESSORS` keep their old result, which differs from Temporal's.
     let is_faithful = tx.has(features::FAITHFUL_SUCCESSORS);
     if initiator == Initiator::Workflow || is_faithful {
         started.priority.clone_from(&run.record.priority);
@@ -331,6 +336,7 @@ fn continued_attributes(
         given => least(given, record.execution_timeout_ns),
     };
     let task_timeout = match nanos(attributes.workflow_task_timeout.as_ref()) {
+        // Before this feature level, an inherited task timeout was not capped by the new run timeout.
         0 if !tx.has(features::FAITHFUL_SUCCESSORS) => record.task_timeout_ns,
         0 => start::task_timeout(tx, record.task_timeout_ns, run_timeout),
         given => start::task_timeout(tx, given, run_timeout),

@@ -42,6 +42,7 @@ pub(super) fn signal(
     let cause = Cause::BadSignalWorkflowExecutionAttributes;
     let execution = attributes.execution.clone().unwrap_or_default();
 
+    // Commands cannot reach another namespace, so naming one is refused.
     own_namespace(completion, &attributes.namespace)?;
     validate_signal(attributes, &execution).map_err(|text| Rejection::Bad(cause, text))?;
     check_pending(
@@ -113,6 +114,7 @@ pub(super) fn request_cancel(
     attributes: &CancelAttributes,
 ) -> CommandResult<()> {
     let cause = Cause::BadRequestCancelExternalWorkflowExecutionAttributes;
+    // Commands cannot reach another namespace, so naming one is refused.
     own_namespace(completion, &attributes.namespace)?;
     validate_cancel(completion, attributes).map_err(|text| Rejection::Bad(cause, text))?;
     check_pending(
