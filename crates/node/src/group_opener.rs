@@ -65,6 +65,7 @@ impl<R: Runtime> GroupOpener<R> {
         StorageError,
     > {
         let shard = Shard::new(group, Arc::clone(&self.stores.state)).knowing(self.newest_level);
+        // Entries that the group has agreed to discard stay discarded, even if this binary could apply them.
         let shard = with_verdicts(shard, &*self.stores.log, group);
 
         // Another release may have applied and acknowledged the entries that the log has now. If one of them fails in
@@ -131,6 +132,7 @@ impl<R: Runtime> GroupOpener<R> {
     /// The first voters of a group with their addresses: founding members, or those that a split names. Empty if this
     /// node is not one of them, since the group's leader adds other members.
     fn founders(&self, group: u32) -> Result<BTreeMap<u64, String>, StorageError> {
+        // The groups up to `shards` exist since the cluster was founded. Later ones were made by splits.
         let voters: BTreeMap<u64, String> = if group <= self.shards {
             let voters = self.founders.iter().take(voters_max(group, self.replicas));
             voters

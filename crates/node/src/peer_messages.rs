@@ -101,6 +101,7 @@ impl Wire for MultiAnswer {
         message.encode_to_vec().into()
     }
 
+    /// Decodes the answer to an update-with-start. The field that holds a refusal tells which operation was refused.
     fn of_wire(bytes: Bytes) -> Result<Self, prost::DecodeError> {
         let message = peer::UpdatedWithStart::decode(bytes)?;
 

@@ -47,7 +47,8 @@ impl<R: Runtime> Handler for PeerServer<R> {
                 return Err("the answer is too large".into());
             }
 
-            // Only large answers are counted. If there is no room for that of a read, a refusal is sent instead.
+            // Only large answers count against the memory. If there is no room for the answer to a read, a refusal is
+            // sent instead.
             if !Quota::counts(answer.len()) {
                 return Ok(answer.into());
             }

@@ -191,6 +191,8 @@ async fn meet<R: Runtime>(node: &Node<R>) {
             .members
             .iter()
             .any(|member| me == Some((member.node_id, member.incarnation)));
+        // If the node needs a lease on the backup archive, it gets that only after its start. The configured namespaces
+        // are created then.
         let postpones_namespaces = postpones_namespaces(node);
 
         if registered
@@ -261,6 +263,7 @@ async fn open<R: Runtime>(
     // The layers of the state store, from the top: the guard against damage, the write-back cache, the row cache.
     let guard = Guard::new::<R>();
     let caches = config.resources.caches();
+    // The row cache gets its real limit below, when the number of groups is known.
     let row_cache = Arc::new(RowCache::new(stores.state, mainstay_shard::is_looked_up, 0));
     let write_back = Arc::new(write_back_cache(
         Arc::clone(&row_cache),

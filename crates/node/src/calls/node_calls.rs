@@ -21,7 +21,8 @@ use crate::queues::{task_queues, workflow_task};
 use crate::routing::reads;
 use crate::service::WorkflowTask;
 
-/// Lets the poll of another node wait here, if this node owns the queue.
+/// Serves a worker's poll that another node has forwarded, and waits up to `timeout` for a task. The result has no
+/// offer if none came. Fails with [`Error::Moved`] if this node does not own the queue, or no longer does.
 pub(super) async fn poll<R: Runtime>(
     node: &Node<R>,
     poll: peer::Poll,
@@ -43,6 +44,7 @@ pub(super) async fn poll<R: Runtime>(
         build_id,
         ..
     } = poll;
+    // Matching assigns the id when the poll is registered.
     let poller = Poller {
         id: 0,
         identity,
@@ -158,8 +160,9 @@ pub(super) fn forget_poller<R: Runtime>(node: &Node<R>, forget: peer::ForgetPoll
         .forget_poller(&queue, &forget.identity, node.now());
 }
 
-/// Takes tasks for queues that this node owns, and learns which queries of this node lost their sticky worker. Returns the leases for
-/// local matching that it grants to the sender.
+/// Handles a batch from another node: queues its tasks in the queues that this node owns, and tells the queries that
+/// wait here if their sticky worker is unavailable. Returns the queues for which the sender gets a lease for local
+/// matching, which lets it give its tasks to its own polls without passing the owner.
 pub(super) fn receive_offers<R: Runtime>(node: &Node<R>, offers: Offers) -> peer::Leases {
     // Only the queues for which the sender has normal tasks can get a lease.
     let mut queues = BTreeSet::new();

@@ -109,6 +109,7 @@ impl ClockHistory {
         if step_ns < -nanos(JUMP_MIN) {
             return ClockStep::Backward;
         }
+        // A `from_ns` of 0 means that there was no earlier reading.
         if from_ns == 0 || step_ns <= nanos(JUMP_MIN) || !is_unverified() {
             return ClockStep::Normal;
         }

@@ -35,6 +35,7 @@ const LAG_MAX: u64 = 10_000;
 /// The problems of the cluster, as far as this node can tell. A single node has only its own.
 pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
     let mut lines = Vec::new();
+    // A cluster that was restored from a backup does no work until an operator releases it.
     let restore = node.state().restored.record();
     if restore.is_some_and(|record| record.released_ns == 0) {
         lines.push(HELD.to_owned());
@@ -120,6 +121,7 @@ fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
             group_names(&unusable)
         ));
     }
+    // A workflow is set aside, that is taken out of service, when its entries keep failing in apply.
     lines.extend(set_aside::problems(
         status.nodes.iter().flat_map(|node| &node.groups),
     ));

@@ -194,6 +194,7 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
             return outcome;
         }
 
+        // Otherwise wait for the next answer.
         match requests.next().await {
             // An answer counts as of its arrival, so a slow one is never ahead.
             Some((id, status)) if status.answers => {
@@ -203,7 +204,7 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
                 });
                 answering.push(id);
             }
-            // This node did not answer.
+            // The node that was asked did not answer.
             Some(_) => {}
 
             // All requests have ended, and there is no tie to break: too few clocks have answered, or a voter has

@@ -53,8 +53,9 @@ impl<R: Runtime> Departures<R> {
         };
         let members = group.members();
 
-        // A leader never removes itself, since it may be the only replica that has applied an entry. That also holds for a
-        // change which an earlier leader has begun. It hands over first, if need be to a voter that comes now.
+        // A leader never removes itself, since it may be the only replica that has applied an entry. That also holds
+        // for a change which an earlier leader has begun. It hands over first, if need be to a voter that this change
+        // adds.
         voters.insert(node.id());
 
         let is_change = members.changing || voters != members.voters;
@@ -68,7 +69,8 @@ impl<R: Runtime> Departures<R> {
     }
 
     /// Asks each of these departing voters, and returns whether all may leave. A voter must stay if it may have applied
-    /// an entry that has failed here. If that matters and it does not answer, it stays until it is given up.
+    /// an entry that has failed here. If that matters and it does not answer, it stays too, unless its node is being
+    /// removed from the cluster and has been silent for long enough. A voter that has lost its disk is not asked.
     async fn are_safe(
         &mut self,
         node: &Node<R>,

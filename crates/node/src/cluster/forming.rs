@@ -90,8 +90,9 @@ struct Candidate {
 }
 
 impl<R: Runtime> Bootstrap<R> {
-    /// Answers greetings from now on. `template` is what a new cluster begins with, if this node founds it. `agreed` is
-    /// the cluster that the data directory already names.
+    /// Answers the greetings of other nodes from now on. `expect` is the value of `--bootstrap-expect`. `template` is
+    /// what a new cluster begins with, if this node founds it. `agreed` is the cluster that the data directory already
+    /// names, and `persist` stores a cluster there.
     pub fn open(
         peers: Peers<R>,
         me: MemberRecord,
@@ -194,7 +195,7 @@ impl<R: Runtime> Bootstrap<R> {
             if member.is_some_and(|member| member.node_id == self.me.node_id) {
                 match self.other_addresses_of(address).await {
                     Ok(others) => hidden.extend(others),
-                    // It may stand for other nodes, so it counts as silent.
+                    // The name could not be resolved. It may stand for other nodes, so it counts as silent.
                     Err(_) => answers.push((address.clone(), Ok(None))),
                 }
             }
@@ -243,6 +244,7 @@ impl<R: Runtime> Bootstrap<R> {
     }
 
     /// Greets all addresses once. Joins the first cluster that a node names, or founds one if that is this node's task.
+    /// `Ok` does not mean that this node has a cluster now. An error is the reason why one side refuses the other.
     async fn round(&self, join: &[String], begun: R::Instant) -> Result<(), String> {
         let mut candidates: BTreeMap<String, Candidate> = BTreeMap::new();
         let mut silent = Vec::new();
@@ -299,6 +301,7 @@ impl<R: Runtime> Bootstrap<R> {
             return Ok(());
         }
 
+        // A node that may found a cluster alone waits for silent addresses first, since they may have a cluster.
         if self.founders() == 1 && !silent.is_empty() {
             if begun.elapsed() < ALONE_AFTER.get() {
                 return Ok(());
@@ -386,7 +389,8 @@ impl<R: Runtime> Bootstrap<R> {
         }
     }
 
-    /// Sends a greeting, checks the answer, and notes the addresses that it lists.
+    /// Sends a greeting, checks the answer, and notes the addresses that it lists. With a `proposal`, the other node is
+    /// asked to agree to that new cluster. The result is `Ok(None)` if the call fails without a refusal.
     async fn exchange_greetings(&self, address: &str, proposal: Option<Founding>) -> Answer {
         let request = Greeting {
             proposal,
@@ -457,7 +461,7 @@ impl<R: Runtime> Bootstrap<R> {
         self.check_level(member, agreed.is_some(), greeting.cluster.as_ref())?;
 
         if member.node_id == self.me.node_id {
-            // The node greeted itself, or another process with the same data.
+            // The node greeted itself, or another process with the same data. Each process has its own incarnation.
             return if member.incarnation == self.me.incarnation {
                 Ok(())
             } else {
@@ -501,8 +505,9 @@ impl<R: Runtime> Bootstrap<R> {
         self.peers.check_certificate(member.node_id, certificate)
     }
 
-    /// Checks that the release of `member` knows the feature level of this node's cluster, if that `is_founded`, and
-    /// that this node's release knows the level of the other's `cluster`.
+    /// Checks that both sides of a greeting know the feature level that is in force. If this node already has a cluster
+    /// (`is_founded`), the release of `member` must know its level. If `member` has a `cluster`, this node's release
+    /// must know the level of that one.
     fn check_level(
         &self,
         member: &MemberRecord,

@@ -154,6 +154,7 @@ fn set_stores<R: Runtime>(node: &Node<R>, allocated: f64) {
         .set(node.state().unflushed_bytes.load(Ordering::Relaxed) as f64);
 }
 
+/// Sets the RocksDB gauges of one store. `store` is the value of their label.
 fn set_store(store: &'static str, figures: &StoreFigures) {
     let values = [
         ("mainstay_rocksdb_live_data_bytes", figures.live_bytes),
@@ -217,6 +218,7 @@ fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2], allocat
     let quotas = resources
         .memory_shares()
         .map(|(part, quota)| (part, quota.used(), Some(quota.capacity())));
+    // Each batch that is being applied holds a clone of `state.applying`, so its reference count tells their number.
     let others = [
         (
             "log_cache",

@@ -58,6 +58,8 @@ impl<R: Runtime> ApplyProgress<R> {
                 continue;
             }
 
+            // A backlog lasts while the applied index stands still. Its time counts only from when the log here has
+            // the entries durably, since apply has to wait for that.
             let mut backlog = earlier
                 .filter(|earlier| earlier.applied == metrics.applied)
                 .unwrap_or(Backlog {
@@ -104,6 +106,7 @@ async fn hand_over<R: Runtime>(node: &Node<R>, number: u32, findings: &Findings)
         return;
     };
 
+    // The map has an entry for each node that answers the watchdog's probes.
     let is_better_off = |voter: &u64| {
         let answers = findings.slow_applies_elsewhere.contains_key(voter);
         answers && !findings.is_unfit_to_lead(*voter, number)

@@ -83,7 +83,8 @@ impl JoinConfig {
             ..MemberRecord::default()
         };
 
-        // Each founder writes the first entry of a group by itself, so several must keep the addresses that they agreed on.
+        // A sole founder may take a new address. Several founders must keep the addresses that they agreed on, since
+        // each of them writes the first entry of a group by itself, and those entries must be equal.
         let agreed = agreed.map(|founding| {
             if founding.members.len() == 1 {
                 with_address_of(&member, founding)

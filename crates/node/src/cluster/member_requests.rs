@@ -52,12 +52,14 @@ pub(crate) async fn decide_member<R: Runtime>(
 
     let mut cluster = current_members(node).await?;
     for _ in 0..ATTEMPTS_MAX {
+        // The wish is the member's record as the operator wants it. Without one there is nothing to change.
         let Decision { wish, remarks } =
             decide(&cluster, node.replicas(), &request).map_err(Error::FailedPrecondition)?;
         let Some(wish) = wish else {
             return Ok(ChangeMemberResponse { remarks });
         };
 
+        // With `sets_wishes`, only the fields that operators decide are taken from the record.
         let command = put_member_command(PutMember {
             member: Some(wish.clone()),
             sets_wishes: true,

@@ -209,13 +209,14 @@ pub(crate) async fn register<R: Runtime>(node: Node<R>) {
         if entry.is_some_and(|entry| entry.removed) {
             end_removed(&node);
         }
+        // There is nothing to do until the record changes or the node stops.
         if entry.is_some_and(|entry| is_up_to_date(entry, &me)) {
             let _either = select2(node.state().members.newer(cluster.epoch), node.stopping()).await;
             continue;
         }
 
-        // An impaired node stays marked as dead. It registers once nevertheless, since an outdated address in its
-        // entry may be why no node reaches it.
+        // A node that its watchdog finds impaired, as by a hung disk, stays marked as dead. It registers once
+        // nevertheless, since an outdated address in its entry may be why no node reaches it.
         if has_registered && node.state().health.impairment().is_some() {
             R::sleep(POLL_INTERVAL.get()).await;
             continue;
@@ -253,8 +254,8 @@ fn is_up_to_date(entry: &MemberRecord, me: &MemberRecord) -> bool {
     without_flags == *me
 }
 
-/// Marks silent and impaired members as dead while this node leads the metadata group. On every node, it ends the
-/// process if a peer refuses this node as removed. Runs until the node stops.
+/// Marks members as dead that are silent or impaired (as by a hung disk), while this node leads the metadata group. On
+/// every node, it ends the process if a peer refuses this node as removed. Runs until the node stops.
 pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
     let mut unpaused_since = R::Instant::now();
     let mut last_round = R::Instant::now();
@@ -421,7 +422,7 @@ struct Transfer {
 }
 
 /// Finds the first group that this node leads although another node should. `archiver` is the node that should lead the
-/// metadata group, if the archive calls for a certain one.
+/// metadata group, if the archive (the continuous backup) calls for a certain one.
 fn next_transfer<R: Runtime>(
     node: &Node<R>,
     cluster: &ClusterRecord,

@@ -158,7 +158,8 @@ fn stale_metadata<R: Runtime>(node: &Node<R>) -> Option<&'static str> {
     )
 }
 
-/// Why a group cannot be used from this node. Of several reasons, the most basic one is given.
+/// Why a group cannot be used from this node, or `None` if it can. Of several reasons, the most basic one is given.
+/// `findings` are the results of the watchdog's last round.
 fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Option<String> {
     if lock(&node.state().unusable).contains(&group) {
         return Some("it has no usable replica".into());
@@ -270,7 +271,7 @@ pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
     let findings = node.state().health.now();
     let mut notices = Vec::new();
 
-    // An impairment explains stale metadata and stalled groups, so they are not mentioned beside it.
+    // An impairment, such as a hung disk, explains stale metadata and stalled groups, so they are not mentioned too.
     if let Some(impairment) = findings.impairment {
         notices.push(impairment.problem().to_owned());
     } else {

@@ -46,6 +46,7 @@ struct LastComparison<R: Runtime> {
 
 /// Compares replicas and logs their quarantines until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    // The state of a group that has not been compared yet. It is the same for every group number.
     let unknown = |_| LastComparison::<R> {
         at: R::Instant::now(),
         index: 0,
@@ -66,6 +67,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             .find(|(number, last)| is_due(&node, *number, last))
         {
             last.at = R::Instant::now();
+            // The result is not needed: the comparison itself has a differing replica rebuilt, or raises an alarm.
             node.compare_replicas(number, COMPARISON_TIMEOUT.get())
                 .await;
             last.index = node.applied(number).unwrap_or_default();

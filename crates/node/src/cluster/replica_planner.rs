@@ -54,6 +54,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             epoch = current_epoch;
             epoch_since = R::Instant::now();
         }
+        // Nothing is decided until the members have stayed the same for a while.
         if !node.state().leads(METADATA_GROUP)
             || R::Instant::now() - epoch_since < SETTLED_AFTER.get()
         {
@@ -131,6 +132,7 @@ pub(crate) async fn put_replicas<R: Runtime>(
 }
 
 /// Proposes a shard's assignment to the metadata group, and waits until its leader has applied it.
+/// `includes_split_target` says that the shard is being split, and that the assignment holds for its new shard too.
 async fn put<R: Runtime>(
     node: &Node<R>,
     replicas: ShardReplicas,
@@ -348,6 +350,7 @@ struct WeightedMember<'a> {
 
 impl PlannerInput<'_> {
     /// The most urgent decision: to replace a lost member, else to add a missing replica, else to even out the members.
+    /// `None` if nothing is to be decided now.
     fn next(&self) -> Option<ShardReplicas> {
         let assignments = &self.record.shards;
 
@@ -357,6 +360,7 @@ impl PlannerInput<'_> {
             return replacement;
         }
 
+        // The other decisions wait until each shard's leader has reported its voters, and every move has ended.
         let is_undecided = |group| {
             replicas_of(self.record, group).is_none() && !is_splitting(self.placement, group)
         };
@@ -485,6 +489,7 @@ impl PlannerInput<'_> {
     }
 
     /// A decision that moves one replica between these two members, if any such move evens out their weights.
+    /// A member's weight counts the slots that it has replicas of.
     ///
     /// A shard's leader mostly follows from its number and its replicas. So of the shards that may move, this picks the
     /// one that spreads the leaders best.
@@ -493,6 +498,7 @@ impl PlannerInput<'_> {
         let to_id = to.member.node_id;
 
         let may_move = |current: &&ShardReplicas| {
+            // A move that the autoscaler made to relieve a busy node is not taken back.
             let undoes_load_move = replica_moved_for_load(current)
                 .is_some_and(|moved| moved.to == from_id || moved.from == to_id);
             current.nodes.contains(&from_id)

@@ -87,6 +87,7 @@ async fn reconcile<R: Runtime>(
     let caught_up = caught_up_peers(node, number);
     let voters_max = node.voters_max(number);
 
+    // The first decision about a shard only records its current voters, which its leader knows best.
     if replica_planner::is_undecided(node, number) && !members.changing {
         let _decided = replica_planner::decide_first(node, number, &members).await;
         return;
@@ -108,6 +109,7 @@ async fn reconcile<R: Runtime>(
         return;
     }
 
+    // A leaving member stays in the metadata group until it has lost its replicas of all shards.
     let postponed = if number == METADATA_GROUP {
         postpone_departures(node, cluster)
     } else {
@@ -118,12 +120,13 @@ async fn reconcile<R: Runtime>(
     let step = caught_up
         .and_then(|caught_up| next_step(cluster, decided, &members, &caught_up, voters_max));
     match step {
+        // No step is to be taken. If the group has the decided members now, the planner is told.
         None => report_placed(node, decided, &members).await,
         Some(Step::AddLearner(id, address)) => {
             let _added = group.add_learner(id, address).await;
         }
         Some(Step::Voters(voters)) => {
-            // What makes a departure safe holds only until another node leads.
+            // The check that a voter may leave holds only for this leadership, so the change is dropped when it ends.
             select2(
                 groups::leadership_lost(node, number),
                 departures.change_voters(node, number, cluster, voters),
@@ -267,8 +270,8 @@ fn may_shrink(
     new_voters: &BTreeSet<u64>,
     wanted: &BTreeSet<u64>,
 ) -> bool {
-    // All chosen members must vote. One that is dead may come back. For one that is gone, the planner has yet to say
-    // whether another comes.
+    // All members that the planner has chosen must vote. One that is dead may come back. For one that is gone, the
+    // planner has yet to say whether another comes.
     let all_chosen_vote =
         decided.is_none_or(|decided| decided.nodes.iter().all(|id| new_voters.contains(id)));
     let all_wanted_vote = wanted.iter().all(|id| new_voters.contains(id));
@@ -416,11 +419,13 @@ fn may_be_in_undecided_group<R: Runtime>(node: &Node<R>, id: u64, number: u32) -
 async fn forget_replaced<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
     for member in &cluster.members {
         let awaits_removal = !member.removed && is_replaced(cluster, member);
+        // The metadata group has the lowest number, so this asks about all groups.
         if !awaits_removal || may_have_replica(node, member.node_id, METADATA_GROUP) {
             continue;
         }
 
-        // A member that only lost its disk keeps its keys, since its successor may use the same certificate.
+        // The certificate keys of a member that leaves are revoked. One that only lost its disk keeps them, since its
+        // successor may use the same certificate.
         if member.leaving && member_keys::revoke(node, cluster, member).await.is_err() {
             // The member stays in the record, so the next round tries again.
             continue;

@@ -19,7 +19,8 @@ pub(crate) struct SetAside {
     pub(crate) listed: Vec<SetAsideWorkflow>,
 }
 
-/// Reads which workflows of a group are set aside. The result is empty if this node does not lead the group.
+/// Reads which workflows of a group are set aside, that is taken out of service because their entries failed in apply.
+/// All are counted, and the first [`LISTED_MAX`] are listed. The result is empty if this node does not lead the group.
 pub(crate) fn of_group<R: Runtime>(node: &Node<R>, group: u32) -> SetAside {
     let mut set_aside = SetAside::default();
     let Ok(shard) = node.shard(group) else {

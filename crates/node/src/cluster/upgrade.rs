@@ -92,7 +92,7 @@ pub(crate) async fn change<R: Runtime>(
 /// The level to which the cluster can rise now: the newest that every node knows. The error says what is in the way.
 ///
 /// `min_run_time` is how long each node must have run its release. With `None`, an operator wants the level at once,
-/// and neither that time nor a hold counts.
+/// and neither that time nor a postponement (`cluster upgrade --hold`) counts.
 fn next_level(
     status: &GetClusterStatusResponse,
     min_run_time: Option<Duration>,
@@ -190,7 +190,8 @@ async fn raise<R: Runtime>(
     Ok(())
 }
 
-/// Sets or ends the hold of the level on one member after the other. It stops at the first that fails.
+/// Sets or ends the hold of the feature level on one member after the other. The hold keeps the level from rising by
+/// itself, so that the upgrade can still be undone. It stops at the first member that fails.
 async fn set_held_everywhere<R: Runtime>(
     node: &Node<R>,
     status: &GetClusterStatusResponse,
@@ -213,7 +214,8 @@ async fn set_held_everywhere<R: Runtime>(
     Ok(())
 }
 
-/// Has one member, which may be this node, persist a lock or a hold of its level.
+/// Has one member, which may be this node, persist a change about its feature level. A lock shuts out releases that do
+/// not know a level, and a hold keeps the level from rising by itself.
 async fn change_on_member<R: Runtime>(
     node: &Node<R>,
     member_id: u64,

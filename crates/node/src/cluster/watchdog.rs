@@ -268,8 +268,8 @@ async fn pause_between_probes<R: Runtime>(node: &Node<R>) {
     }
 }
 
-/// Asks the node `id` for its vitals, and records them with the round trip. A node that does not answer is forgotten,
-/// unless its connection was just reset.
+/// Asks the node `id` for its vitals (its report on its own health), and records them with the round trip. A node that
+/// does not answer is forgotten, unless its connection was just reset.
 async fn probe<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
     let began = R::Instant::now();
     let answer = peers
@@ -342,6 +342,7 @@ struct SyncTimes {
 
 impl<R: Runtime> Watchdog<R> {
     /// Runs one round: measures this node, lets it withdraw or come back, and publishes the findings.
+    /// A node that has withdrawn acts neither as a leader nor as a candidate.
     fn check(&mut self, node: &Node<R>, exchange: &Exchange) {
         let syncs = self.measure_syncs(node);
         self.applies.update(node);
@@ -359,7 +360,7 @@ impl<R: Runtime> Watchdog<R> {
 
         let health = &node.state().health;
         health.set(findings);
-        // Calls that wait for such a group have no timer of their own.
+        // Calls that wait for a group whose majority this node cannot reach have no timer of their own for that.
         if leader_calls::is_any_cut_off(node) {
             health.cut_off.notify_waiters();
         }
@@ -414,6 +415,7 @@ impl<R: Runtime> Watchdog<R> {
             .map(|(id, other)| (*id, other.slow_applies.clone()))
             .collect();
 
+        // With any impairment the node gives up its leaderships. With most it also goes silent in Raft.
         let is_withdrawn = findings.impairment.is_some();
         let is_silent = findings.impairment.is_some_and(Impairment::silences_raft);
         *lock(&exchange.local) = Vitals {
@@ -539,7 +541,8 @@ impl<R: Runtime> Watchdog<R> {
     fn stalled(&mut self, node: &Node<R>) -> BTreeSet<u32> {
         for (number, group) in (0..).zip(node.groups()) {
             let metrics = group.metrics();
-            // Voters that do not even answer pings are reported as such.
+            // Work is an entry that is not applied, or a lost quorum that the network does not explain. Voters that do
+            // not even answer pings are reported as unreachable instead.
             let is_refusing = group.has_lost_quorum() && !leader_calls::is_cut_off(node, number);
             let has_work = metrics.last > metrics.applied || is_refusing;
             if !has_work || !node.has_replica(number) {
@@ -597,7 +600,7 @@ fn lost_shards<R: Runtime>(node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32>
         readiness::lost_quorum(node, *shard).is_some()
             || lock(&node.state().unusable).contains(shard)
     };
-    // This node may not know the current voters, so the word of a leader counts for more.
+    // This node may not know the current voters. So a shard is not lost while any node reports that it leads it.
     let has_leader = |shard: &u32| {
         let others = lock(&exchange.others);
         let is_led_elsewhere = others.values().any(|other| other.may_lead(*shard));
@@ -693,6 +696,7 @@ impl Symptoms {
             return Some(Impairment::Distant);
         }
 
+        // With hung metadata the node withdraws, but still takes part in Raft.
         if self.has_hung_metadata(others) {
             return Some(Impairment::HungMetadata);
         }

@@ -230,7 +230,8 @@ pub(crate) fn read_events<R: Runtime>(
     Ok(page)
 }
 
-/// Fills a page from one part of the history after the other. `batch_start` is where the first read begins, if that is before the range.
+/// Fills a page from one part of the history after the other. A new part begins at each event where a reset continued
+/// the history. `batch_start` is where the first read begins, if that is before the range.
 fn read_parts(
     shard: &Shard,
     entity: &EntityKey,
@@ -346,8 +347,10 @@ pub(crate) fn page<R: Runtime>(
 ) -> Result<HistoryPage, Error> {
     let at = query.position.clone().unwrap_or_default();
 
-    // The end is the current one, not the one that the first page saw: a task that was unwritten then may have been written since, and must not be left out.
+    // The end is the current one, not the one that the first page saw: the events of a workflow task that were not
+    // stored then may have been stored since, and must not be left out.
     let bound = record.next_event_id;
+    // Forks are the events at which resets continued the history. They affect where a page ends.
     let forks = forks(node, group, entity, run, record)?;
     let range = Range {
         first: at.event_id.max(1),
@@ -516,7 +519,7 @@ fn batch_of(
     run: RunId,
     event_id: i64,
 ) -> Result<i64, StorageError> {
-    // Reading backwards, the first batch is the one that has the event.
+    // The scan runs backwards from the event and stops at the first batch, which is the one that has the event.
     let mut batch_start = event_id;
     shard.history(
         entity,

@@ -171,7 +171,8 @@ async fn await_answer<R: Runtime>(
         let record = history::read_record(node, group, &pending.entity, pending.run)?;
         let mut until = deadline;
 
-        // A completion that is being applied may answer the query, so nothing is decided before its result.
+        // The query is claimed while a workflow task completion that may answer it is being applied. Nothing is decided
+        // before the result of that.
         if !pending.is_claimed() {
             is_early |= !has_completed_a_task(&record);
             match way_of(&record)? {
@@ -183,11 +184,13 @@ async fn await_answer<R: Runtime>(
                 Way::FirstTask { .. } if record.status() == Status::Paused => {
                     return Ok(QueryOutcome::Rejected(Status::Paused));
                 }
+                // The first task is not scheduled yet. The query waits for it, unless it is due after the deadline.
                 Way::FirstTask { due } => {
                     if due > time_at(node, deadline) {
                         return Err(Error::WorkflowNotReady(NOT_SCHEDULED.into()));
                     }
                 }
+                // The query is buffered, so that the run's next workflow task carries it.
                 Way::NextTask => {
                     let is_buffered = node
                         .state()
@@ -202,6 +205,7 @@ async fn await_answer<R: Runtime>(
                 }
             }
 
+            // A query does not wait for a workflow task that keeps failing. `at` is when the task counts as failing.
             if let Some(at) = failures.are_enough_at(&record) {
                 if at <= node.now() {
                     sometimes!("query: refused while the workflow task fails");
@@ -219,6 +223,7 @@ async fn await_answer<R: Runtime>(
                 return Err(Error::DeadlineExceeded(TIMED_OUT.into()));
             }
             Some(Select2::First(Some(QueryEvent::Answered(answer)))) => return Ok(answer),
+            // The run has changed, or the event is no answer. The way is chosen again.
             Some(_) => {}
         }
     }
@@ -271,6 +276,7 @@ async fn ask_directly<R: Runtime>(
             _ => {}
         }
 
+        // The sticky worker has not taken the query in time, unless it does so while the offer is taken back.
         let was_still_queued = task.retract();
         if !was_still_queued && taken_late(events) {
             return receive_answer(node, events, deadline).await;
@@ -285,6 +291,8 @@ async fn ask_directly<R: Runtime>(
         let epoch = node.state().dispatch.owners().epoch;
         let _task = OfferGuard::offer(node, pending, normal.clone(), false);
         let answered = async {
+            // If the run is pinned to a drained version, whose workers may be gone, the query fails early unless one of
+            // them takes it.
             if let Some(version) = drained_version(node, pending)
                 && !pending.is_taken()
             {

@@ -133,7 +133,8 @@ fn event_time<R: Runtime>(node: &Node<R>, entity: &EntityKey) -> Result<Timestam
     Ok(node.now().max(Timestamp::from_nanos(shard_ns)))
 }
 
-/// Brings a run's updates and its speculative task in line with its rows.
+/// Brings a run's updates and its speculative task, which exist only in the leader's memory, in line with its rows. It
+/// offers a new task if updates need one, retracts a task that is void, and wakes the callers that are concerned.
 pub(crate) fn settle<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
@@ -141,6 +142,7 @@ pub(crate) fn settle<R: Runtime>(
 ) -> Result<(), Error> {
     let updates = &node.state().updates;
 
+    // This lock keeps an older read of the run from overwriting the result of a newer one.
     let settling = updates.settling(run);
     let shard = node.shard(node.route(entity))?;
     let record = shard.run(entity, run).map_err(unreadable)?;
@@ -150,6 +152,7 @@ pub(crate) fn settle<R: Runtime>(
         accepted,
         now: event_time(node, entity)?,
     };
+    // The error that waiting updates get if the run has closed.
     let aborted = aborted_by_close(node, entity, run, record.as_ref())?;
     let consequence = updates.settle(entity, run, &look, &aborted);
     drop(settling);
@@ -303,6 +306,7 @@ pub(crate) fn start_speculative<R: Runtime>(
     taker: &Taker<'_>,
 ) -> Result<Option<WorkflowTaskStarted>, Error> {
     let updates = &node.state().updates;
+    // This lock keeps the run's updates and its task from changing between the read of the run and the start.
     let _settling = updates.settling(run);
     let shard = node.shard(node.route(entity))?;
     let Some(record) = shard.run(entity, run).map_err(unreadable)? else {

@@ -144,8 +144,8 @@ pub(crate) async fn await_known_update<R: Runtime>(
     })
 }
 
-/// Finds an update in the history or in the leader's memory. An update that a reset brought back is not found after a
-/// worker has ignored it.
+/// Finds an update in the history or in the leader's memory, so that a caller can wait for it. `None` if it is in
+/// neither. An update that a reset brought back is not found after a worker has ignored it.
 pub(crate) fn follow_update<R: Runtime>(
     node: &Node<R>,
     entity: EntityKey,
@@ -161,7 +161,8 @@ pub(crate) fn follow_update<R: Runtime>(
         };
         let record = history::read_record(node, node.route(&entity), &entity, run)?;
 
-        // An update with a row that is not accepted was brought back by a reset. A stand-in in memory learns of its rejection.
+        // An update with a row that is not accepted was brought back by a reset. A rejection is not stored, so a
+        // stand-in is kept in memory, through which the caller learns of one.
         let is_undecided = row.accepted_event_id == 0 && record.close_ns == 0;
         if is_undecided {
             let Some(sent_ns) = brought_with(&record) else {
@@ -221,7 +222,8 @@ pub(crate) async fn admit_update<R: Runtime>(
     admitted
 }
 
-/// Changes a run as other refusals do, after an update was refused before it reached the log. Temporal drops the run from its cache then.
+/// Treats a run as Temporal does after a refused call: it drops the run from its cache, and so loses the state that it
+/// keeps only in memory. This is for an update that was refused before it reached the log, where apply cannot do that.
 async fn forget_run<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
@@ -229,6 +231,7 @@ async fn forget_run<R: Runtime>(
 ) -> Result<(), Error> {
     propose::drop_memory(node, entity, run);
 
+    // An entry is needed only if the record of an open run has such state.
     let record = history::read_record(node, node.route(entity), entity, run)?;
     if record.close_ns != 0 || !mainstay_engine::remembers(&record) {
         return Ok(());
@@ -256,6 +259,7 @@ fn find_or_admit<R: Runtime>(
 ) -> Result<AwaitedUpdate, Error> {
     let updates = &node.state().updates;
     let update = {
+        // The lock makes the search and the admission one step. It ends with this block, since `settle` takes it again.
         let _settling = updates.settling(run);
         let id = request.meta.as_ref().map_or("", |meta| &meta.update_id);
         if let Some(earlier) = follow_update(node, entity.clone(), run, id)? {
@@ -297,6 +301,7 @@ pub(crate) fn counted<R: Runtime>(
         reserve()
     };
 
+    // Abandoned updates are evicted first in this namespace, and then in all.
     let Some(memory) = reserve()
         .or_else(|| evict(Some(namespace_id)))
         .or_else(|| evict(None))
@@ -441,6 +446,7 @@ fn outcome<R: Runtime>(
     row: &UpdateRecord,
 ) -> Result<Option<Outcome>, Error> {
     let mut encoded = None;
+    // The visitor takes the event from the first batch, and returns false to end the scan.
     let take_event = &mut |(first, batch): (i64, mainstay_api::RawHistory)| {
         let position = usize::try_from(row.completed_event_id - first).unwrap_or(usize::MAX);
         encoded = batch.events.into_iter().nth(position);
@@ -503,6 +509,8 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
+    /// Collects what a worker's completion of a workflow task says about updates. The task's start time identifies the
+    /// updates that were sent with it.
     pub(crate) fn of(
         token: &TaskToken,
         request: &api::RespondWorkflowTaskCompletedRequest,
@@ -574,7 +582,8 @@ fn rejection_in(message: &ProtocolMessage) -> Option<Failure> {
     Some(rejection.failure.unwrap_or_default())
 }
 
-/// Decides the updates that a task carried, after its completion was applied, or `refused` with an error.
+/// Decides the outcome of the updates that a workflow task carried, and wakes their callers. It is called after the
+/// task's completion was applied, or was `refused` with an error.
 pub(crate) fn end_updates<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
@@ -601,6 +610,8 @@ pub(crate) fn end_updates<R: Runtime>(
         return Ok(());
     }
 
+    // If this completion has closed the run, the worker's answers are recorded first. Otherwise `settle` would abort
+    // those updates with all others.
     let has_closed_run = refused.is_none() && !is_open;
     if has_closed_run {
         updates.end_said(entity, run, answers.started_ns, |id| {
@@ -686,6 +697,7 @@ fn reference_to(awaited: &AwaitedUpdate) -> UpdateRef {
     }
 }
 
+/// The link in the response to an update: to the event of its acceptance, by request id, or to the run if it failed.
 fn link_to(namespace: &Namespace, awaited: &AwaitedUpdate, progress: &Progress) -> Link {
     let namespace = namespace.name.clone();
     let workflow_id = awaited.entity.workflow_id.clone();

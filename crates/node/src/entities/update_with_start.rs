@@ -121,6 +121,7 @@ async fn start_and_update<R: Runtime>(
 }
 
 /// One try: brings the update to the current run or to a new one, and waits for the requested stage.
+/// `is_callers` says that the deadline is the caller's own, so that reaching it is an error.
 async fn start_or_update<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,
@@ -140,6 +141,7 @@ async fn start_or_update<R: Runtime>(
 
     let target = target(node, &entity, &start, &request).map_err(MultiError::Whole)?;
     let (awaited, started) = match target {
+        // The update already has an outcome, so this call is a repetition and starts nothing.
         Target::Known(awaited, record) => {
             let progress = update::await_update(node, &awaited, stage, deadline, is_callers).await;
             let mut updated =
@@ -248,7 +250,8 @@ async fn update_existing<R: Runtime>(
     Ok((awaited, existing(namespace, entity, run, record.status)))
 }
 
-/// Proposes the start with the update kept aside for it. If the start creates no run, the update goes to the run that it names.
+/// Proposes the start of a workflow. The update waits in memory meanwhile, and applying the start admits it, so that
+/// the first workflow task carries it. If the start creates no run, the update goes to the run that the reply names.
 async fn start_with<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,

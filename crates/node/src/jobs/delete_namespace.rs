@@ -76,6 +76,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let [min_rows, max_rows] = ROWS.get();
     let mut batch_size = BatchSize::new(min_rows, max_rows);
 
+    // The loop pauses while the cluster is held, as after a restore.
     while node.until_released().await {
         let mut has_more_work = false;
         for namespace in node.state().registry.all() {
@@ -85,13 +86,15 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 
             let progress = progress_by_id.entry(namespace.id.clone()).or_default();
             match reclaim(&node, &namespace.id, progress, &mut batch_size).await {
-                // A row may have come behind a position meanwhile, as of a run that a schedule has started.
+                // This node has reached the end of its lists, and starts over: a row may have been added in a part that
+                // it has passed, as for a run that a schedule has started.
                 Ok(Pass { removed: 0, .. }) if !progress.positions.is_empty() => {
                     progress.positions.clear();
                     // Runs that wait for their callbacks are found again and again, so later restarts wait for the next look.
                     has_more_work |= !progress.has_started_over;
                     progress.has_started_over = true;
                 }
+                // No replica here has a row. After enough such passes the namespace's record is deleted.
                 Ok(Pass { found: 0, .. }) => {
                     progress.empty_passes += 1;
                     if progress.empty_passes >= EMPTY_PASSES
@@ -169,7 +172,8 @@ async fn delete_rows<R: Runtime>(
 ) -> Result<(), Error> {
     let is_full = rows.len() >= batch_size.size();
     sometimes!(is_full, "namespace deletion: batch is full");
-    // All but runs are removed one by one, so only a batch of runs says how long an entry of the full size takes.
+    // The batch size adapts to how long a full entry takes. Only runs are removed many in one entry, so only a full
+    // batch of runs is measured.
     let is_full_entry = is_full && matches!(space, ListSpace::Open | ListSpace::Closed);
 
     for command in removals(namespace_id, space, rows) {
@@ -193,6 +197,7 @@ async fn delete_rows<R: Runtime>(
 }
 
 /// Deletes the record of an empty namespace, in every shard and then in the metadata group.
+/// It does nothing unless this node leads the metadata group, and fails if any shard still lists something.
 async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> Result<(), Error> {
     if !node.state().leads(METADATA_GROUP) {
         return Ok(());

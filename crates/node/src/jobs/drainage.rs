@@ -38,7 +38,8 @@ struct Recount {
     at: Timestamp,
 }
 
-/// Runs until the node stops.
+/// While this node leads the metadata group, checks whether draining versions still have pinned workflows, and now and
+/// then whether drained or inactive ones have any again. Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut last_recount = None;
 
@@ -64,6 +65,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             rest = rest.min(look_at_draining(&node).await);
         }
 
+        // A change of a deployment ends the rest early, but not before `shortest_rest` has passed.
         let rested = R::Instant::now() + shortest_rest;
         node.sleep_or_wake(rest.max(shortest_rest), changed).await;
         node.sleep_until(rested).await;

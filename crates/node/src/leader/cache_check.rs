@@ -217,11 +217,12 @@ async fn check_are_cached<R: Runtime>(
     // A suspect may have been added a moment ago, or deleted since it was read.
     await_effects(scan).await?;
     for row in missing_in_cache(scan, suspects)? {
+        // The cache may rightly lack a task of a suspended entity, whose tasks wait until it is resumed.
         if !row.is_in_store(scan)? || row.may_be_withheld(scan)? {
             continue;
         }
 
-        // If its entity was resumed a moment ago, that effect ends the generation.
+        // If its entity was resumed a moment ago, that effect has the cache loaded again, and nothing is reported.
         await_effects(scan).await?;
         return Err(report_mismatch(
             scan,
@@ -287,8 +288,8 @@ async fn await_effects<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanErro
     }
 }
 
-/// Logs and counts a difference, and has the cache loaded again. Returns the error that ends the check, whose
-/// generation is over in any case.
+/// Logs and counts a difference between the cache and the rows, and has the cache loaded again. Returns the error that
+/// ends the check, which cannot go on with a new cache.
 fn report_mismatch<R: Runtime>(scan: &RowScan<'_, R>, difference: &str) -> ScanError {
     let RowScan {
         node, group, shard, ..

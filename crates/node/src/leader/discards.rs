@@ -44,6 +44,9 @@ enum Opinion {
 }
 
 /// Works towards a verdict on each discarded entry of a group, until the node stops. Every replica runs this.
+///
+/// A replica *discards* an entry that fails in apply. The *verdict* is a later entry which confirms that enough voters
+/// have discarded it too.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     let Some(state) = node.state().group(group) else {
         return;
@@ -70,8 +73,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     }
 }
 
-/// Takes one step towards a verdict: asks other replicas, and as the leader proposes to confirm the discards that
-/// enough voters share. If another replica has applied one of the entries, this one is quarantined instead.
+/// Takes one step towards a verdict on the entries that failed in apply here and were discarded: asks other replicas,
+/// and as the leader proposes to confirm the discards that enough voters share. If another replica has applied one of
+/// the entries, this one is quarantined instead.
 ///
 /// Returns whether nothing is left to do.
 async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
@@ -142,6 +146,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     );
 
     if !indexes.is_empty() {
+        // The verdict also sets aside the entities that keep failing, which takes them out of service.
         let set_aside = state.discards.failing();
         let op = Some(Op::ConfirmDiscards(ConfirmDiscards { indexes, set_aside }));
         propose::stamp_and_propose(
@@ -212,10 +217,11 @@ async fn ask<R: Runtime>(node: &Node<R>, other: u64, group: u32) -> Option<Repli
     .ok()
 }
 
-/// Compares the unconfirmed discards of this replica with those of another one.
+/// Compares the entries that failed in apply here, and have no verdict yet, with those of another replica. The result
+/// is how many of the first ones failed there too, or the index of one that the other replica has applied.
 ///
-/// The first difference decides. Behind it an entry may have been refused for a hold on one replica, which is neither
-/// applied nor discarded.
+/// The first difference decides. After it the replicas may suspend different entities, so one may have refused a later
+/// entry, which is then neither applied nor discarded.
 fn opinion(local: &DiscardsRecord, remote: &ReplicaDiscards) -> Opinion {
     // The lists are comparable only after the same verdicts. Otherwise one of the two has a verdict to apply first.
     let Some(discards) = remote

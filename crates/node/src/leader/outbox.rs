@@ -96,8 +96,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, source: u32) {
     let Some(state) = node.state().group(source) else {
         return;
     };
+    // Low-water marks tell a destination which messages are acknowledged for good. They travel with the next batch,
+    // or by themselves after a pause without changes, which sets this flag.
     let mut tell_low_water_marks = false;
 
+    // The loop pauses while the cluster is held, as after a restore.
     while node.until_released().await {
         // A split gives some messages another destination.
         let changed = select2(
@@ -119,7 +122,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, source: u32) {
     }
 }
 
-/// Delivers to one group until nothing is left.
+/// Delivers the messages of `source` to one group until nothing is left. With `tell_low_water_marks`, the marks are
+/// sent even without a message. Delivery pauses while the cluster is held, as after a restore.
 async fn drain<R: Runtime>(
     node: Node<R>,
     source: u32,
@@ -240,14 +244,15 @@ async fn exchange<R: Runtime>(
         "an outcome is found by the place of its message"
     );
 
-    // A message without an outcome did not fit into the entry, which the first one always does. Or it belongs to another shard now, or
-    // soon. The table of slots tells where to send it next.
+    // A message has no outcome if it did not fit into the entry, or if its receiver's slot has moved or is moving. The
+    // first message always fits, so for it only a move remains. The table of slots tells where to send it next.
     let moved = delivered
         .outcomes
         .first()
         .is_some_and(|outcome| outcome.outcome.is_none());
 
-    // A deferred message is parked and sent again later. One that has no outcome stays pending.
+    // A message is deferred if its receiver is suspended. It is then parked, that is held back and sent again after a
+    // pause. One that has no outcome stays pending.
     let mut executed = Vec::new();
     for (envelope, outcome) in envelopes.into_iter().zip(delivered.outcomes) {
         if is_deferred(&outcome) {
@@ -308,6 +313,7 @@ async fn acknowledge<R: Runtime>(
         op: Some(acknowledge),
         ..Command::default()
     };
+    // An outcome may change its sender's run, so apply must know of the speculative tasks in the leader's memory.
     node.state().updates.attach_of(&mut command, &senders);
     propose::propose(node, source, command).await?;
 
@@ -328,8 +334,9 @@ async fn acknowledge<R: Runtime>(
     Ok(())
 }
 
-/// Parks a message, and with a `receiver` all later messages for it. The first parked message of a destination starts
-/// a task that has them all retried after a pause.
+/// Parks a message: deliveries pass over it until it is retried. With a `receiver`, all later messages for that entity
+/// are parked too, which keeps their order. The first parked message of a destination starts a task that has them all
+/// retried after a pause.
 fn park<R: Runtime>(
     node: &Node<R>,
     source: u32,
@@ -353,7 +360,8 @@ fn park<R: Runtime>(
     });
 }
 
-/// Reads the messages of a batch, as far as they fit and are not behind a parked one or a missing one.
+/// Reads the messages of a batch, up to its byte limit or the first one whose row is missing. A message is parked
+/// (held back for a retry) instead if an earlier one for its receiver is.
 fn read<R: Runtime>(
     node: &Node<R>,
     source: u32,
@@ -384,7 +392,8 @@ fn read<R: Runtime>(
             break;
         }
 
-        // At earlier levels each answer to a backfill's start makes up to 500 more, so an entry must have only one.
+        // Below this feature level, the answer to a start of a schedule's backfill makes up to 500 more starts. So such
+        // a start ends the batch.
         let is_last = matches!(&message.body, Some(Body::StartScheduled(start)) if start.by.is_none())
             && node.level().now() < features::PACED_WORK;
         delivery.envelopes.push(envelope);

@@ -59,6 +59,7 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
     };
 
     while !node.is_stopped() {
+        // Wake up when the leadership changes, or when the leader's cache no longer matches the rows.
         let changed = select2(
             consensus.leadership_after(known),
             state.invalidated.notified(),

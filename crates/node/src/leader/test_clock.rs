@@ -159,7 +159,8 @@ async fn run<R: Runtime>(node: Node<R>, clock: Arc<TestClock>) {
     }
 }
 
-/// Ends the sleeps that are due, and skips to the next timer or sleep if it may. Returns how long to wait for the next step.
+/// Ends the tests' sleeps that are due, and skips time to the next timer or sleep if the clock is unlocked and nothing
+/// is at work. Returns how long to wait for the next step. `rows` caches what the shards had at their last read.
 fn step<R: Runtime>(node: &Node<R>, clock: &TestClock, rows: &mut Rows) -> Result<Duration, Error> {
     if rows.applied != applied(node)? {
         *rows = read(node)?;
@@ -181,6 +182,7 @@ fn step<R: Runtime>(node: &Node<R>, clock: &TestClock, rows: &mut Rows) -> Resul
         .map_or(now_ns, |due_ns| now_ns.min(due_ns - 1));
     let next_sleep_ns = control.wake(fired_until_ns);
 
+    // Tests lock the clock to keep time from skipping. An unlocking sleep cancels one lock while it lasts.
     let locks = control.locks.max(0).unsigned_abs();
     let is_locked = locks > control.unlocking_sleeps;
     if is_locked {
@@ -196,6 +198,7 @@ fn step<R: Runtime>(node: &Node<R>, clock: &TestClock, rows: &mut Rows) -> Resul
     let unlocked_ns = *rows.unlocked_ns.get_or_insert(now_ns);
     let is_stuck = now_ns - unlocked_ns >= STUCK_AFTER_NS;
     if !is_quiet {
+        // `holder` describes what keeps time from skipping. Taking it logs it only once.
         if is_stuck && let Some(holder) = rows.holder.take() {
             tracing::warn!(component = "clock", "time does not skip while {holder}");
         }
@@ -205,6 +208,7 @@ fn step<R: Runtime>(node: &Node<R>, clock: &TestClock, rows: &mut Rows) -> Resul
     let Some(next_ns) = next_sleep_ns.into_iter().chain(rows.next_timer_ns).min() else {
         return Ok(LOOK_EVERY);
     };
+    // Time skips to the distant timeout of a run only after nothing has changed for a while.
     let is_distant_timeout =
         rows.next_ends_run && next_sleep_ns.is_none() && next_ns - now_ns > DISTANT_NS;
     let is_in_reach = now_ns < next_ns && next_ns < SKIPS_UNTIL_NS;
@@ -250,6 +254,7 @@ fn read<R: Runtime>(node: &Node<R>) -> Result<Rows, Error> {
 /// Adds what one shard's tasks, messages and timers say to `rows`. Each scan ends as soon as work is found.
 fn read_shard(shard: &Shard, rows: &mut Rows) -> Result<(), StorageError> {
     shard.tasks(&mut |row| {
+        // A claim is the row of a running attempt, and not a task that waits.
         if !is_claim(&row) {
             rows.has_work = true;
             rows.holder = Some(format!(

@@ -57,7 +57,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
         };
         let timer = &state.next_timer;
 
-        // Both marks are reset before the index is read: from here on applying entries reports every added timer.
+        // `armed_ns` is when this task will wake up, and `lowest_ns` the earliest timer that was added since the last
+        // read. Both are reset before the index is read: from here on applying entries reports every added timer.
         timer.armed_ns.store(i64::MAX, Ordering::Release);
         let added_ns = timer.lowest_ns.swap(i64::MAX, Ordering::AcqRel);
         cursors.low_water_ns = cursors.low_water_ns.min(added_ns);
@@ -121,6 +122,7 @@ async fn step<R: Runtime>(
     cursors: &mut Cursors,
     batch_size: &mut BatchSize,
 ) -> Result<Step, Error> {
+    // A held cluster, such as a restored one that is not released yet, fires no timers.
     if !node.state().leads(group) || node.is_held() {
         return Ok(Step::Idle(i64::MAX));
     }
@@ -128,9 +130,11 @@ async fn step<R: Runtime>(
     // The shard's time may be ahead of this node's clock.
     let node_ns = node.now().as_nanos();
     let now_ns = node_ns.max(node.shard(group)?.now().map_err(crate::unreadable)?);
+    // This only informs the simulator.
     mark::tell(|| Fact::Clock { ns: now_ns });
 
-    // The retention clock counts only if it is far behind.
+    // Deletions go by the retention clock, which stays behind while the time is in doubt, as after a jump of the clock.
+    // It counts only if it is far behind.
     let retention_clock_ns = node.retention_time().as_nanos();
     let is_retention_behind = now_ns.saturating_sub(retention_clock_ns) > AHEAD_MAX_NS;
     let retention_ns = if is_retention_behind {
@@ -139,6 +143,7 @@ async fn step<R: Runtime>(
         now_ns
     };
 
+    // A worker whose result was refused for lack of room will send it again, and its task must not time out before.
     let is_disk_full = !full_disks::has_room(node, || group) || node.0.disk.expects_result();
     let due = if is_disk_full {
         read_while_full(node, group, cursors, retention_ns, batch_size.size())?
@@ -233,7 +238,8 @@ fn deletes(row: &TimerRow) -> bool {
     )
 }
 
-/// Reads one batch of the timers that are due between `from_ns` and `now_ns`. `waits` says which of them to pass over.
+/// Reads one batch of the timers that are due between `from_ns` and `now_ns`, for at most `runs_max` runs. `waits` says
+/// which of them to pass over for now.
 fn read<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -260,7 +266,8 @@ fn read<R: Runtime>(
         if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
             return true;
         }
-        // The whole index is read again when an entity is no longer suspended.
+        // The timers of a suspended entity, such as one that keeps failing, do not fire. The whole index is read again
+        // when it is no longer suspended.
         if row.due_ns <= now_ns && suspended.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
             return true;
         }
@@ -353,6 +360,7 @@ async fn fire<R: Runtime>(
 
     let took = R::Instant::now() - begun;
     let now_ns = node.now().as_nanos();
+    // The batch size adapts to how long a full batch takes. `runs` exceeds the size by one if not all runs fitted.
     let was_full_batch = runs > batch_size.size();
     if was_full_batch {
         batch_size.took(took);

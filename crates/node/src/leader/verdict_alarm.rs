@@ -58,7 +58,8 @@ impl<R: Runtime> VerdictAlarm<R> {
     }
 }
 
-/// The name of a silent voter, if this node leads the group and a failed entry has no verdict yet.
+/// The name of a voter that does not answer, if this node leads the group and an entry that failed in apply still lacks
+/// its verdict: the voters' agreement that it failed for them too.
 fn awaited_voter<R: Runtime>(node: &Node<R>, group: u32) -> Option<String> {
     if !node.state().leads(group) {
         return None;

@@ -39,6 +39,7 @@ pub(crate) async fn scan<R: Runtime, T: Send + 'static>(
         .reserve(&namespace_id, SCAN_BYTES)
         .await;
 
+    // The scan holds only a weak reference to this, and is cancelled when it is dropped with the future.
     let caller = Arc::new(());
     let cancellation = Cancellation(Arc::downgrade(&caller));
     R::disk(move || {

@@ -73,6 +73,7 @@ pub(crate) fn count(
     cancellation: &Cancellation,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     let mut groups = Groups::default();
+    // A filter has a tally if it asks only for types and statuses, so that no row need be read.
     match query.tally() {
         // Until a split has cleaned up, two shards have index entries for some rows, and those do not tell their slot.
         Some(tally)

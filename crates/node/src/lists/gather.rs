@@ -57,8 +57,10 @@ pub(crate) async fn gather_rows<R: Runtime>(
     }
 }
 
-/// One try of [`gather_rows`].
+/// One try of [`gather_rows`]: reads a page from the replicas here and one from the leader of each other shard, and
+/// merges them.
 async fn gather_page<R: Runtime>(node: &Node<R>, mut list: ListRequest) -> Result<RowsRead, Error> {
+    // `false` parses the filter as that of a list, not of a count.
     let query = list.query(false)?;
     let Reach { here, elsewhere } = reach(node).await?;
 
@@ -97,8 +99,8 @@ async fn gather_page<R: Runtime>(node: &Node<R>, mut list: ListRequest) -> Resul
     }
 }
 
-/// The time as of which an order sees runs. This node's clock may be behind those of the leaders, and a run that has
-/// just closed would then be sorted as if it were open.
+/// The latest time of any shard. A list with `ORDER BY` sorts runs as they were at that time. This node's clock may be
+/// behind those of the leaders, and a run that has just closed would then be sorted as if it were open.
 async fn latest_time<R: Runtime>(
     node: &Node<R>,
     here: &Part,
@@ -174,11 +176,12 @@ pub(crate) async fn gather_counts<R: Runtime>(
     }
 }
 
-/// One try of [`gather_counts`].
+/// One try of [`gather_counts`]: counts in the replicas here and at the leader of each other shard, and adds that up.
 async fn gather_count<R: Runtime>(
     node: &Node<R>,
     list: ListRequest,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
+    // `true` parses the filter as that of a count.
     let query = list.query(true)?;
     let Reach { here, elsewhere } = reach(node).await?;
 
@@ -371,7 +374,7 @@ fn rows_at<R: Runtime>(
     }
 }
 
-/// The blocking part of [`rows_at`].
+/// The blocking part of [`rows_at`]: reads one page from the shards of `part`, with the token of the next page.
 fn read_page<R: Runtime>(
     node: &Node<R>,
     list: &ListRequest,
@@ -399,6 +402,7 @@ fn read_page<R: Runtime>(
         token: token.into(),
     };
     for row in rows {
+        // `shown` is what a list shows of a schedule or a batch job beyond its row. Other kinds need only the row.
         let shown = match list.lists {
             ListKind::Workflows
             | ListKind::Targets
@@ -450,6 +454,7 @@ fn count_at<R: Runtime>(
     let scanning_node = node.clone();
     async move {
         let counted = cancellation::scan(&node, list.namespace.id.clone(), move |cancellation| {
+            // `true` parses the filter as that of a count.
             let query = list.query(true)?;
             read_whole_replicas(&scanning_node, &part, || {
                 let lists = page::lists(&scanning_node, &list.namespace.id, &part)?;
@@ -472,7 +477,8 @@ fn count_at<R: Runtime>(
     }
 }
 
-/// Finds out which replicas here are up to date.
+/// Divides the shards into those whose replica here is up to date and can be read, and those whose leader must be
+/// asked.
 async fn reach<R: Runtime>(node: &Node<R>) -> Result<Reach, Error> {
     if !node.is_single_node() {
         // The table of slots comes first: a shard that is not in it yet has served nothing before this call.
@@ -567,7 +573,7 @@ fn merge(query: &Query, list: &ListRequest, pages: Vec<RowsRead>) -> Result<Rows
         rows.retain(|place, _| place <= end);
     }
 
-    // A full page ends at its last row. Another ends at the cut, or is the last one if there is none.
+    // A full page ends at its last row. Any other page ends at the cut. Without a cut it is the list's last page.
     let is_full = rows.len() >= list.size;
     let rows: Vec<RowRead> = rows.into_values().take(list.size).collect();
     let last = rows.last().and_then(|read| read.row.as_ref());

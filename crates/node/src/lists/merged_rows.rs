@@ -125,7 +125,8 @@ impl<'a> Moment<'a> {
             .is_some_and(|group| self.ownership.has(*group, row))
     }
 
-    /// A page in the order that a filter asks for.
+    /// Reads a page in the order that a filter's `ORDER BY` asks for, from all these shards. It begins after
+    /// `position`.
     pub(crate) fn ordered(
         &self,
         page: &RowPage<'_>,
@@ -210,7 +211,8 @@ impl Rows<'_> {
         heads.min().map(|(_, number)| number)
     }
 
-    /// Opens the next list. Returns whether there is one.
+    /// Opens a cursor in each shard on the next list, such as that of the closed runs after that of the open ones.
+    /// Returns false if no list is left.
     fn begin_next(&mut self) -> Result<bool, Error> {
         let Some(space) = self.spaces.pop_front() else {
             return Ok(false);

@@ -68,6 +68,7 @@ pub(crate) fn read_token(token: &[u8]) -> Result<Option<OrderedPosition>, Error>
 }
 
 /// Merges the first pages of several shards into one page. All of them were read as of the same time.
+/// Returns its rows and the token of the next page, which is empty if there is none.
 pub(crate) fn merge(
     query: &Query,
     order: &Order,
@@ -114,6 +115,7 @@ pub(crate) fn merge(
     let rows = best.page();
     let end = match rows.last().map(place) {
         Some(last) if is_full => Some(last),
+        // The next page may go by the sort key alone, so the position's key must not be before the last row shown.
         Some(last) => cut.map(|cut| cut.covering(last)),
         None => cut,
     };

@@ -65,6 +65,7 @@ pub(crate) fn is_renewal_overdue<R: Runtime>(node: &Node<R>) -> bool {
 }
 
 /// Returns when this node knows every change that was acknowledged before this call.
+/// That renews the lease which bounds how long this node can accept a revoked key.
 pub(crate) async fn renew_lease<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     if node.is_single_node() {
         return Ok(());

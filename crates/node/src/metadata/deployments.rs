@@ -37,7 +37,7 @@ pub(crate) async fn change<R: Runtime>(
     // A version is deleted, on request or to make room, only if no workers poll for it. The engine must be told which do.
     let known = node.state().deployments.get(namespace_id, &change.name);
     let is_full = known.is_some_and(|known| known.versions.len() >= settings.versions_max as usize);
-    // Before the cluster knows deployments the change is refused, and other nodes do not know the question.
+    // Below this feature level the change is refused, and other nodes could not say which versions are polled.
     let has_feature = node.level().now() >= features::OPERATION_CHANGE_DEPLOYMENT;
     let may_delete_version = is_full || matches!(change.change, Some(Change::DeleteVersion(_)));
     if has_feature && may_delete_version {
@@ -115,7 +115,8 @@ pub(crate) async fn find<R: Runtime>(
     Ok(node.state().deployments.get(namespace_id, name))
 }
 
-/// A worker of a version polls a task queue. The first such poll makes what is missing: the deployment, the version, and its queue.
+/// Records that a worker of a version polls a task queue. The first such poll creates what is missing: the deployment,
+/// the version, and its queue. An error fails the poll.
 pub(crate) async fn register<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
@@ -171,6 +172,7 @@ pub(crate) async fn register<R: Runtime>(
 
     match registered.await {
         Ok(Ok(())) => Ok(()),
+// A limit refuses the registration. The delay slows down the worker's retries.
         Ok(Err(error @ Error::ResourceExhausted { .. })) => {
             node.sleep(REFUSAL_DELAY.get()).await;
             Err(error)

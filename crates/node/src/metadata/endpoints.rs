@@ -32,6 +32,7 @@ pub(crate) async fn change<R: Runtime>(
     mut id: String,
     change: Change,
 ) -> Result<Option<NexusEndpointRecord>, Error> {
+    // A creation brings a random key for signing completion tokens. It is stored only if the cluster has none yet.
     let mut signing_key = Vec::new();
     if matches!(change, Change::Create(_)) {
         id = RunId::from_random(R::random()).to_string();
@@ -58,6 +59,7 @@ pub(crate) async fn change<R: Runtime>(
 }
 
 /// What the engine must know of the endpoints that a workflow task's commands call. None if no command schedules an operation.
+/// `invalid_inputs` names the commands to the system endpoint whose input is not a valid request, and is passed on.
 pub(crate) async fn facts<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,

@@ -99,8 +99,8 @@ async fn store_namespace<R: Runtime>(
     in_turn(node, async move { store_now(&cloned, record).await }).await
 }
 
-/// The part of [`store_namespace`] that runs in its turn. A record of revision 0 is a new namespace; any other must have the revision
-/// that is stored.
+/// Checks a namespace's record and stores it with the next revision. This is the part of [`store_namespace`] that runs
+/// for one change at a time. A record of revision 0 is a new namespace; any other must have the stored revision.
 async fn store_now<R: Runtime>(
     node: &Node<R>,
     mut record: NamespaceRecord,
@@ -135,7 +135,8 @@ async fn store_now<R: Runtime>(
         }
     }
 
-    // Apply refuses this behind a fence, but knows nothing of the lease.
+    // Apply refuses the change if the cluster is fenced for its standby. It cannot tell whether this node's lease on
+    // the backup archive has expired, so that is checked here.
     command_gate::admit_at_held_leader(node, CommandKind::Work)?;
     record.revision += 1;
     let proposal = Proposal {

@@ -67,6 +67,7 @@ impl Nexus {
             ),
         };
 
+        // The row of an outbound call has its destination in place of a task queue.
         let destination = redact::destination(&row.task_queue);
         let key = (
             namespace.to_owned(),
@@ -75,6 +76,7 @@ impl Nexus {
             outcome,
         );
         let series = cache.get(&key, |key| {
+            // Histograms are bounded more tightly than counters. Without a key, a series gets the shared labels.
             let histogram_key =
                 key.filter(|(_, destination, ..)| self.timed.own(destination) != OTHER);
             Series {

@@ -61,7 +61,8 @@ struct InNamespace {
 }
 
 impl InNamespace {
-    /// `histogram_label` is the namespace's name if it has histograms of its own, else [`OTHER`].
+    /// Creates the metric handles of a namespace. `histogram_label` is the namespace's name if it has histograms of its
+    /// own, else [`OTHER`].
     fn new(namespace: &str, histogram_label: &str) -> Self {
         let labels = [
             ("namespace", histogram_label.to_owned()),
@@ -137,7 +138,8 @@ struct OfType {
 }
 
 impl OfType {
-    /// `histogram_label` is the type if it has a histogram of its own, else [`OTHER`].
+    /// Creates the metric handles of a workflow type. `histogram_label` is the type if it has a histogram of its own,
+    /// else [`OTHER`].
     fn new(namespace: &str, workflow_type: &str, histogram_label: &str) -> Self {
         let labels = |namespace: &str, workflow_type: &str| {
             [
@@ -194,6 +196,7 @@ impl Outcomes {
             Some((id, name)) => {
                 OfType::new(&label(registry, Some(id)), name, self.types_timed.own(name))
             }
+            // The cache is full, so all further types share one set of series.
             None => OfType::new(OTHER, OTHER, OTHER),
         });
 
@@ -236,6 +239,7 @@ impl Outcomes {
                     ScheduleNote::BufferOverrun => namespace.overruns.increment(1),
                 }
             }
+            // These two are not outcomes, and the caller handles them.
             Note::AttemptUnwanted { .. } | Note::MessageBelowMark { .. } => {}
         }
     }

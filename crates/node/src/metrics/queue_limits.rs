@@ -30,6 +30,7 @@ impl QueueLimits {
             set(gone, &QueueLimit::default(), &PermitUsage::default());
         }
 
+        // Only `QUEUES_MAX` queues get labels of their own. All others add up in one shared series.
         let mut other_limit = QueueLimit::default();
         let mut other_usage = PermitUsage::default();
         for (names, limit, usage) in queues {

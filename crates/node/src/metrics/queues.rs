@@ -42,7 +42,8 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// `histogram_label` is the queue's name if it has histograms of its own, else [`OTHER`].
+    /// Creates the metric handles of a task queue. `histogram_label` is the queue's name if it has histograms of its
+    /// own, else [`OTHER`].
     fn new(namespace: String, name: &str, histogram_label: &str, kind: QueueKind) -> Self {
         let (add, poll) = match kind {
             QueueKind::Workflow => ("AddWorkflowTask", "PollWorkflowTaskQueue"),
@@ -172,7 +173,8 @@ impl Queues {
         let labelled_queues = self.normal.all();
         for (key, queue) in &labelled_queues {
             let mut namespace = lock(&queue.namespace);
-            // The namespace's name may be known by now. Then the series with the stand-in must go back to 0.
+            // The label is `OTHER` if the namespace's name was not known. It may be known by now, and then the series
+            // with that label must go back to 0.
             if *namespace == OTHER {
                 add(OTHER, &key.name, key.kind, EMPTY);
                 *namespace = label(&self.registry, Some(&key.namespace_id));

@@ -34,6 +34,7 @@ pub(super) async fn deliver<R: Runtime>(
     mut completion: NexusCompletion,
     close_ns: i64,
 ) -> Outcome {
+    // A workflow that has completed without a result is reported with a null payload.
     if let Some(Outcome::Completed(payload)) =
         &mut completion.outcome.get_or_insert_default().result
         && *payload == Payload::default()
@@ -41,6 +42,7 @@ pub(super) async fn deliver<R: Runtime>(
         *payload = content::null();
     }
 
+    // A callback from an imported history may have lost its credentials to redaction, and cannot be delivered then.
     if redact::is_redacted_callback(&target) {
         return completion::refused(&bad_request(REDACTED_CALLBACK));
     }
@@ -49,6 +51,7 @@ pub(super) async fn deliver<R: Runtime>(
         Err(refusal) => return completion::refused(&refusal),
     };
 
+    // The system callback is a reserved URL for the operations of this cluster, which are completed without HTTP.
     if target.url != SYSTEM_CALLBACK {
         return deliver_over_http(node, owner, &target, &completion, close_ns).await;
     }
@@ -135,7 +138,8 @@ async fn deliver_over_http<R: Runtime>(
             Err(why) => return completion::refused(&handler_error(BAD_REQUEST, why)),
         };
 
-    // Users choose the URL. On another route of that server they could act with this server's identity.
+    // Users choose the URL. So the operator's credentials are sent only to a completion route: on another route of
+    // that server, users could act with this server's identity.
     if is_completion_path(request.uri().path()) {
         request.extensions_mut().insert(WithCredentials::Completion);
     }

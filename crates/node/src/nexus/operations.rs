@@ -127,6 +127,7 @@ pub(super) async fn start<R: Runtime>(
     back: Link,
 ) -> Result<AttemptResult, Error> {
     let caller = owner.namespace;
+    // The system endpoint is built in: this server carries out its operation itself.
     if record.endpoint == system::ENDPOINT {
         return Ok(Box::pin(system_endpoint::call(node, caller, record, back))
             .await
@@ -140,6 +141,7 @@ pub(super) async fn start<R: Runtime>(
         return Ok(result(call_error(NO_CALLBACK_URL)).into());
     };
 
+    // The handler sends this token back with the result of an asynchronous operation.
     let token = CompletionToken {
         operation: NexusOperationReference {
             namespace_id: owner.row.namespace_id.clone(),
@@ -176,6 +178,7 @@ pub(super) async fn start<R: Runtime>(
     let variant = request::Variant::StartOperation(start);
     let result = call(node, caller, &target, header, variant).await;
 
+    // The handler that gave the operation's token is recorded, since a cancellation may send the token only there.
     let has_token = matches!(result.result, Some(Outcome::Started(_)));
     Ok(AttemptResult {
         result,
@@ -240,6 +243,7 @@ pub(super) async fn cancel<R: Runtime>(
     owner: CallOwner<'_>,
     record: NexusOperationRecord,
 ) -> Result<NexusResult, Error> {
+    // Fails the cancellation for good without sending it, and writes an audit line.
     let withhold = |reason: &str| {
         owner.audit_denial(node, CANCEL_METHOD, &record.endpoint, reason);
         result(Outcome::Failed(handler_error(UNAUTHORIZED, reason)))
@@ -297,6 +301,7 @@ async fn call<R: Runtime>(
         final_call_error(HttpError::TooLarge.to_string())
     };
 
+    // An endpoint without a URL is a task queue of this cluster.
     let mut outcome = if endpoint.url.is_empty() {
         if let Some(refusal) = refusal_of_large_input(node, endpoint, &request) {
             return result(refusal);

@@ -82,6 +82,7 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
         Err(Error::NamespaceNotFound(_)) => return Ok(()),
         namespace => namespace?,
     };
+    // A held node must have no effect on the outside world, since a standby cluster may have taken over.
     if node.is_held() {
         return Err(Error::Unavailable(
             "the cluster was fenced, or lost its lease, while the call waited".into(),
@@ -113,7 +114,8 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
     propose_result(node, call, ended).await
 }
 
-/// Reads a call once the node has memory and a connection for it, and room for its result. It is not held in memory while it waits.
+/// Reads a call once the node has memory and a connection for it, and room on the disk for its result. Returns it with
+/// both reservations, or `None` if it is no longer due. The call is not held in memory while it waits.
 async fn read_in_turn<R: Runtime>(
     node: &Node<R>,
     call: &QueuedCall,
@@ -246,10 +248,12 @@ async fn propose_result<R: Runtime>(
         };
         match propose::propose_here(node, call.group, command, Proposal::default()).await {
             Ok(_) | Err(Error::NotFound(_) | Error::NamespaceNotFound(_)) => break,
+            // The result itself is refused, so a failure is proposed in its place.
             Err(Error::InvalidArgument(why)) => {
                 let failure = final_call_error(format!("the response cannot be stored: {why}"));
                 ended = mainstay_nexus::result(failure).into();
             }
+            // Any other error is retried, unless the entity is suspended, and so could not store the result.
             Err(_) => ensure_served(node, call)?,
         }
 

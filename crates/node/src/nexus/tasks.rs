@@ -103,6 +103,7 @@ pub(super) async fn dispatch<R: Runtime>(
             .retain(|name, _| !mainstay_base::wildcard::matches(pattern, name));
     }
 
+    // A part of the timeout is kept for the way of the response to the caller.
     let wait = timeout - RESPONSE_TIME.get().min(timeout / 2);
     let since = node.now();
     let until = R::Instant::now() + wait;
@@ -110,11 +111,13 @@ pub(super) async fn dispatch<R: Runtime>(
     request.scheduled_time = Some(prost_types::Timestamp { seconds, nanos });
 
     let id = RunId::from_random(R::random()).to_string();
+    // A Nexus task is offered in the same form as a query, which also waits in memory at its caller's node. While a
+    // version is ramping, `workflow_id` decides which version gets the task.
     let offer = QueryOffer {
         node: node.id(),
         id: id.clone(),
         namespace_id: queue.namespace_id.clone(),
-        // All attempts at an operation go to the same side of a ramp.
+        // So all attempts at an operation use the same id, and go to the same version.
         workflow_id: match &request.variant {
             Some(Variant::StartOperation(start)) if !start.request_id.is_empty() => {
                 start.request_id.clone()

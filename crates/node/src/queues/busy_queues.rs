@@ -25,7 +25,8 @@ pub(crate) async fn note<R: Runtime>(
     }
 }
 
-/// The task queues that would be left behind although tasks wait there or came lately. Those that another deployment took over are not.
+/// The task queues of the current version that the version in `change` lacks, and in which tasks wait or came lately.
+/// Queues that another deployment has taken over are left out.
 async fn busy_queues<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,

@@ -55,7 +55,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// The Nexus request that tells a worker to cancel these attempts.
+/// The Nexus request that tells a worker to cancel these attempts. `key` and `released_ns` are needed to rebuild their
+/// task tokens: `key` seals a token, and `released_ns` is when the cluster began to work after a restore, or 0.
 fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, attempts: &[Attempt]) -> Request {
     let cancel = |(token, started_ns): &Attempt| {
         // A worker finds an activity by the bytes of its token, so they must be exactly those that it got with the task.

@@ -47,6 +47,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut watched = Watchlist::<R::Instant>::new();
     let mut epoch = 0;
 
+    // The loop pauses while the cluster is held, as after a restore.
     while node.until_released().await {
         let due = R::Instant::now() + LOOK_EVERY.get();
         node.sleep_until(due).await;

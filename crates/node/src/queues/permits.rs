@@ -39,8 +39,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// Keeps the count of one queue until the tenure ends. Each session begins with a full count, and lasts until a shard is split or
-/// has seen another session.
+/// Keeps the count of the permits in use for one queue with a concurrency limit. Each running attempt holds a permit.
+///
+/// The *tenure* lasts while this node owns the queue and the queue has its limit. It consists of *sessions*: each
+/// begins with a full count in all shards, and lasts until a shard is split or has seen another session.
 async fn keep_count<R: Runtime>(node: Node<R>, tenure: Tenure) {
     let dispatch = &node.state().dispatch;
     let first_shards = node.state().slots.placement().first_shards();
@@ -62,6 +64,7 @@ async fn keep_count<R: Runtime>(node: Node<R>, tenure: Tenure) {
                     reconcile(&node, &tenure, &founding).await;
                 }
             }
+            // A shard did not answer, or has seen a later session. The next try has a term above that one's.
             Err(later_term) => {
                 term = term.max(later_term);
                 node.sleep(RETRY_AFTER.get()).await;
@@ -70,10 +73,12 @@ async fn keep_count<R: Runtime>(node: Node<R>, tenure: Tenure) {
     }
 }
 
-/// Begins a session in every shard, and returns their answers. The error is the term that another session has there, or 0 if a shard does not
-/// answer.
+/// Begins a session of counting in every shard: older permits can start no more attempts there, and the shard answers
+/// with those that its running attempts hold. `first` is the session's first permit. The error is the term that another
+/// session has in a shard, or 0 if a shard does not answer.
 ///
-/// The shards themselves say which other shards there are: this node's table of slots may be old.
+/// It begins with the `founding` shards, which say which shards were split off them: this node's table of slots may be
+/// old.
 async fn begin_session<R: Runtime>(
     node: &Node<R>,
     tenure: &Tenure,
@@ -109,7 +114,8 @@ async fn begin_session<R: Runtime>(
     Ok(answers)
 }
 
-/// Settles uncertain permits with their shards, until the session or the tenure ends.
+/// Frees permits whose notices may have been lost, until the session or the tenure ends. At each tick it asks the
+/// shards of the permits that should have started an attempt by then. At an audit it asks every shard with a permit.
 async fn reconcile<R: Runtime>(node: &Node<R>, tenure: &Tenure, founding: &Placement) {
     let dispatch = &node.state().dispatch;
     // The number of the next grant at each of the last ticks. Permits below the oldest of them are overdue.
@@ -135,6 +141,7 @@ async fn reconcile<R: Runtime>(node: &Node<R>, tenure: &Tenure, founding: &Place
             let Ok(answer) =
                 void_permits_below(node, tenure, question.group, question.lowest, false).await
             else {
+                // The shard is asked again at the next tick.
                 dispatch.doubt_again(tenure, question.group);
                 return true;
             };

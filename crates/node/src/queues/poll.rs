@@ -82,7 +82,8 @@ pub(crate) trait PollRequest: Send + Sync {
     fn scaling(task: &mut Self::Task) -> &mut Option<PollerScalingDecision>;
 }
 
-/// Waits for a task. None after `timeout`.
+/// Serves a worker's long poll: waits for a task in its queue, starts the task, and returns it. `None` after `timeout`,
+/// or if the worker shuts down.
 pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     node: &Node<R>,
     namespace: Namespace,
@@ -90,9 +91,11 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     timeout: Duration,
 ) -> Result<Option<P::Task>, Error> {
     let deadline = R::Instant::now() + timeout;
+    // The poll waits while the cluster is held, as after a restore, and until all nodes know its kind of queue.
     if !works_in_time(node, deadline).await || !is_known_in_time(node, P::KIND, deadline).await {
         return Ok(None);
     }
+    // A namespace is held while the source of its migration is still in charge.
     if namespace.is_held() {
         let opened = Box::pin(await_opening(node, &namespace.id));
         if node.within(deadline, opened).await.is_none() {
@@ -118,6 +121,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         kind: P::KIND,
     };
     let deployed = peer_messages::deployed(node.level().now(), deployment);
+    // Matching assigns the id when the poll is registered.
     let poller = Poller {
         id: 0,
         identity: identity.into(),
@@ -158,6 +162,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     while let Some(outcome) =
         sticky_polls::next_task(node, &key, sticky, &poller, &worker, deadline).await
     {
+        // The worker gets this advice on its number of pollers with the task.
         let scaling = scaling(node, &key, &mut since);
         let task = match outcome {
             // The start is boxed, so that the futures of polls that only wait are small.
@@ -181,6 +186,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
                     started => started?,
                 }
             }
+            // The command that created the task had reserved this poll, and has started the task for it.
             PollOutcome::Started(task) => {
                 node.state()
                     .dispatch

@@ -31,8 +31,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// Sends one batch, and takes the leases for local matching that the owner grants in its answer. Without an answer the batch returns to
-/// the outbox after a pause.
+/// Sends one batch of tasks to the node that owns their queues. The answer grants leases for local matching, with which
+/// this node may give a queue's tasks to its own polls. Without an answer the batch returns to the outbox after a
+/// pause.
 async fn send<R: Runtime>(node: Node<R>, to: u64, offers: Offers) {
     let begun = node.now();
     let sent = leader_calls::call_node::<_, Leases>(

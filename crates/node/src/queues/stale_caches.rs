@@ -20,7 +20,9 @@ use crate::node::Node;
 use crate::queues::workflow_task::entity_of;
 use crate::routing::propose::{self, Proposal};
 
-/// Fails the workflow task and returns `NotFound` if this completion may come from a cache that is older than the restore.
+/// Fails the workflow task and returns `NotFound` if this completion may come from a worker that cached the run before
+/// the cluster was restored from a backup. The worker then evicts the run, and gets its whole history with the next
+/// task. This happens once for each worker and run.
 pub(crate) async fn reject_first_response<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -38,6 +40,7 @@ pub(crate) async fn reject_first_response<R: Runtime>(
     };
     let record = history::read_record(node, group, &entity, run)?;
 
+    // A worker can remember lost events only of a run that began before the restore lost anything.
     let began_after_loss = record.start_ns > mainstay_shard::last_loss_ns(&restored);
     let is_released = restored.released_ns != 0;
     let may_be_stale =

@@ -48,6 +48,9 @@ fn has_spare_polls<R: Runtime>(node: &Node<R>, namespace_id: &str) -> bool {
 
 /// Waits for the next task for a poll of any kind: as a spare poll if it may be one, and otherwise in its queue. None if the time is up,
 /// or if the worker shuts down.
+///
+/// A *spare* poll is a sticky poll that this node keeps back from the queue's owner, so that a command can reserve it
+/// and start a task for it at once.
 pub(crate) async fn next_task<R: Runtime>(
     node: &Node<R>,
     queue: &QueueKey,
@@ -66,6 +69,7 @@ pub(crate) async fn next_task<R: Runtime>(
     loop {
         // The seat counts the poll until the end of this iteration, whether it is spare or goes to the owner.
         let mut seat = may_be_spare.then(|| polls.join(queue, || describe(node, queue, poller)));
+        // Only a spare poll has a turn to wait for. Any other poll waits in its queue.
         let Some(turn) = seat.as_mut().and_then(|seat| seat.turn.as_mut()) else {
             let matched = queue_calls::next_match(node, queue, poller, worker, deadline).await;
             // An owner ends a poll early only if its worker has gone. The spare polls end with it.
@@ -96,6 +100,7 @@ pub(crate) async fn next_task<R: Runtime>(
                 }
                 sometimes!("matching: spare poll released unused");
             }
+            // Too few polls are left at the owner, so this one may have to go there.
             Turn::JoinAgain => {}
             Turn::End => return None,
         }
@@ -137,6 +142,9 @@ pub(crate) async fn submit<R: Runtime>(node: &Node<R>, mut call: Execute) -> Res
 }
 
 /// Reserves a spare poll for the task that follows a command, and names it in the command. Returns the sender for the poll's task.
+///
+/// A *spare* poll is a sticky poll that this node has kept back from the queue's owner. Returns `None` if there is
+/// none, or if no task may be started this way now.
 fn reserve<R: Runtime>(
     node: &Node<R>,
     command: &mut Command,

@@ -109,6 +109,7 @@ pub(crate) fn queue_description<R: Runtime>(
     if request.report_stats {
         let stats = stats(&info);
         response.stats = Some(stats);
+        // Priority 0 stands for the default priority.
         response.stats_by_priority_key = by_priority(&info, stats, state.dispatch.priority(0));
     }
     if queue.kind() != TaskQueueKind::Sticky {
@@ -387,7 +388,7 @@ pub(crate) fn describe_here<R: Runtime>(
     }
 }
 
-/// Describes a queue, at the node that owns it. `version`: only the backlog of its workers is wanted.
+/// Describes a queue, at the node that owns it. With a `version`, only the backlog of that version is described.
 pub(crate) async fn describe_queue<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,

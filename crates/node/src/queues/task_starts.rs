@@ -235,6 +235,7 @@ pub(super) async fn start_workflow_task<R: Runtime>(
             started_task::Task::WorkflowTask(started) => {
                 Some(workflow_task::task_of(node, started)?)
             }
+            // A poll for workflow tasks is not given activities.
             started_task::Task::ActivityTask(_) => None,
         },
         MatchedTask::Row { group, mut row } => {
@@ -275,7 +276,8 @@ fn workflow_task_start<R: Runtime>(
     })
 }
 
-/// Starts the activity that a poll was matched with. None if the task is gone, or was given back for lack of a valid permit.
+/// Starts the activity that a poll was matched with. `None` if the task is gone, or was given back for lack of a valid
+/// permit, which each attempt needs in a queue with a concurrency limit.
 pub(super) async fn start_activity_task<R: Runtime>(
     node: &Node<R>,
     matched: MatchedTask,
@@ -286,7 +288,8 @@ pub(super) async fn start_activity_task<R: Runtime>(
         MatchedTask::Row { group, row } => {
             let op = activity_task_start::<R>(&row, request, sdk);
             match start_row(node, group, row, op, BeginActivityTask).await {
-                // The task was given back. The queue's owner is about to learn what the shard knows, or the shard what the owner knows.
+                // The shard has refused the permit, and the task was given back. The pause gives the queue's owner and
+                // the shard time to agree on the permits again.
                 Err(error) if error == not_permitted() => {
                     R::sleep(REFUSED_PAUSE.get()).await;
                     None
@@ -298,6 +301,7 @@ pub(super) async fn start_activity_task<R: Runtime>(
             started_task::Task::ActivityTask(started) => Some(started),
             started_task::Task::WorkflowTask(_) => None,
         },
+        // A poll for activities is not given these.
         MatchedTask::Query(_) | MatchedTask::RemoteQuery(_) | MatchedTask::Speculative(_) => None,
     })
 }
@@ -339,6 +343,7 @@ pub(super) async fn start_nexus_task<R: Runtime>(
         node,
         matched: Some(matched),
     };
+    // A Nexus task is offered in the form of a query from another node.
     let Some(MatchedTask::RemoteQuery(offer)) = &unstarted.matched else {
         return None;
     };

@@ -29,6 +29,10 @@ const CLASSIFY_PAUSE: Knob<Duration> = Knob::near(
 const RELEASED_MAX: usize = 4_096;
 
 /// Refills windows, reports spilled tasks and classifies overflows, until the node stops.
+///
+/// A leader offers only the first tasks of a long backlog, its *window*. The others are *spilled*: only their sequences
+/// stay in memory. Each class of tasks (priority, fairness key and version) has a window, and an *overflow* has the
+/// tasks for whose class there is no room yet.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let windows = &node.state().task_windows;
     // None while nothing is spilled, so that a queue that begins to spill is reported at once.
@@ -93,6 +97,9 @@ fn offer<R: Runtime>(node: &Node<R>, tasks: Sequences) {
 }
 
 /// Moves tasks from an overflow to their classes, up to the first that must stay. Returns how many have moved.
+///
+/// A class is the tasks of one priority, fairness key and version. An overflow has the tasks for whose class there was
+/// no room.
 fn classify<R: Runtime>(node: &Node<R>, tasks: Sequences) -> usize {
     let Sequences {
         group,
@@ -105,6 +112,7 @@ fn classify<R: Runtime>(node: &Node<R>, tasks: Sequences) -> usize {
         let Some(row) = read(node, group, &queue, sequence) else {
             continue;
         };
+        // `None` means that there is still no room for its class, or that the task no longer waits to be offered.
         let Some(is_offered) = node.state().task_windows.classify(group, &queue, &row) else {
             break;
         };
@@ -117,7 +125,8 @@ fn classify<R: Runtime>(node: &Node<R>, tasks: Sequences) -> usize {
     classified
 }
 
-/// Reads the row of a task in a window. If the row is gone, the task is removed from the window.
+/// Reads the row of a task that a queue's window knows by its sequence. `None` if the row cannot be read or is gone. If
+/// it is certainly gone, the task is removed from the window.
 fn read<R: Runtime>(
     node: &Node<R>,
     group: u32,

@@ -129,8 +129,10 @@ pub(crate) fn task_of<R: Runtime>(
     prolonged_task_of(node, started, &BTreeSet::new(), 0)
 }
 
-/// Like [`task_of`], for a worker that still has the updates `prolonged` from the task before. `beside` is the size of the other parts
-/// of its response, which leave less room for history.
+/// Builds the response for a started workflow task, with its queries, its updates and the first page of its history.
+///
+/// `prolonged` are the ids of the updates that the worker still has from the task before, which are not sent again.
+/// `beside` is the size of the other parts of its response, which leave less room for history.
 fn prolonged_task_of<R: Runtime>(
     node: &Node<R>,
     started: WorkflowTaskStarted,
@@ -237,6 +239,7 @@ pub(crate) fn query_task<R: Runtime>(
         ..api::PollWorkflowTaskQueueResponse::default()
     };
 
+    // This marks the query as taken, and fails if another poller was faster or the caller is gone.
     if !pending.taken() {
         return Ok(None);
     }
@@ -278,6 +281,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
 
     let group = node.route(&entity);
     admit_completion(node, &entity.namespace_id, &request)?;
+    // After a restore from a backup, the worker's cache may have events that were lost.
     if node.state().restored.record().is_some() {
         Box::pin(stale_caches::reject_first_response(
             node, group, &token, &request,
@@ -297,6 +301,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     )
     .await;
 
+    // Apply cannot look up Nexus endpoints, so the command carries what it must know of them.
     let nexus = endpoints::facts(
         node,
         &entity.namespace_id,

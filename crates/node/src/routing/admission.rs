@@ -82,6 +82,7 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
         .state()
         .command_limiter
         .acquire(&command.namespace_id, bytes);
+    // Zero stands for the default.
     let timeout = if queue_timeout.is_zero() {
         QUEUE_TIMEOUT.get()
     } else {
@@ -117,7 +118,8 @@ pub(crate) async fn acquire_for_list<R: Runtime>(
     .await
 }
 
-/// The wait of a call in the pre-decode queue, if it has to wait. `timeout`: the time until the caller's deadline.
+/// The wait of a call before its request is decoded, or `None` if it need not wait. Under overload calls queue there,
+/// so that one which is rejected costs no decoding. `timeout` is the time until the caller's deadline.
 pub(crate) fn pre_decode_wait<R: Runtime>(
     node: &Node<R>,
     namespace: Namespace,

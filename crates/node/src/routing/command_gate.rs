@@ -122,6 +122,7 @@ pub(super) struct Turn {
 
 /// The leader's last step before it proposes a command: waits for memory and for the limiter of new work. `queue_timeout`: see
 /// [`admission::queue_timeout`].
+/// The caller keeps the result, which holds the memory and the permit, until the command has completed.
 pub(super) async fn await_turn<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -134,6 +135,7 @@ pub(super) async fn await_turn<R: Runtime>(
     let bytes = command.encoded_len();
 
     // Memory is reserved before the permit, so that small calls do not queue behind large ones that wait here.
+    // Only some kinds of commands wait for memory. The table of the gate says which.
     let memory = match Condition::MemoryShort.verdict(kind) {
         Verdict::Wait => {
             node.resources()
@@ -157,8 +159,8 @@ pub(super) async fn await_turn<R: Runtime>(
     })
 }
 
-/// Checks a large command at a leader whose disk is full. New work may be refused at once, and a result only when the
-/// reserve has no room for results any more.
+/// Checks a large command at a leader whose disk is full. New work may be refused at once. A worker's result may still
+/// use the disk's reserve, and is refused only when that has no room for results any more.
 fn admit_large_on_full_disk<R: Runtime>(
     node: &Node<R>,
     kind: CommandKind,
@@ -187,6 +189,7 @@ fn admit_large_on_full_disk<R: Runtime>(
 fn refusal<R: Runtime>(node: &Node<R>, condition: Condition) -> Error {
     let unavailable = |text: &str| Error::Unavailable(text.to_owned());
     match condition {
+        // These are the phases of the fence, which stops a primary cluster so that its standby can take over.
         Condition::Draining | Condition::Fenced | Condition::Superseded => {
             Error::Unavailable(mainstay_shard::describe_fence(&node.state().holds.fence()))
         }

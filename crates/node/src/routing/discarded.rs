@@ -29,8 +29,8 @@ const BACKOFF: Knob<Backoff> = Knob::new(
     )],
 );
 
-/// Waits for the verdict on a command that this node has discarded as the leader in `epoch`, and returns the error for
-/// its caller.
+/// Waits for the verdict on a command that has failed in apply and was discarded, while this node led in `epoch`. The
+/// verdict is the replicas' agreement that it failed for them too. Returns the error for the command's caller.
 ///
 /// Until the verdict another replica may have applied the command, and a caller who is told that it was discarded
 /// would send it again under a new id. So only a verdict leads to [`Error::Discarded`].
@@ -80,13 +80,14 @@ fn without_verdict() -> Error {
     Error::Unavailable(format!("{text}; try again"))
 }
 
-/// Proposes a command that ends its entity, by force if the usual way fails.
+/// Proposes a command that terminates or deletes its entity. If it fails in apply and is discarded, it is proposed
+/// again with `force`, with which apply does not read the entity's pending items.
 pub(super) async fn end_entity<R: Runtime>(
     node: &Node<R>,
     mut call: Execute,
 ) -> Result<Reply, Error> {
-    // All attempts have one id. A leader of an earlier release responds before the verdict, and a replica that applied that attempt must
-    // not end the next run, too.
+    // All attempts have one command id. A leader of an earlier release reports a discard before the replicas have
+    // agreed on it, and a replica that applied that attempt must not end the next run, too.
     match after_verdict(node, &mut call).await {
         Err(Error::Discarded) => {}
         answer => return answer,

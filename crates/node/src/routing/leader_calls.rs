@@ -100,6 +100,7 @@ pub(crate) struct Attempt {
 
 /// Carries a call out at its leader. Looks for the leader as long as it takes, but at most [`SEEK_TIMEOUT`] beyond `may_wait`. A node that
 /// is cut off from the others gives up sooner, so that its caller asks another.
+/// `may_wait` is how long the call itself may wait there, as a long poll does.
 pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     call: C,
@@ -128,8 +129,9 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     }
 }
 
-/// Carries a call out on a node without a cluster. Only a split makes it try again. Its commands have no ids, so one is repeated only
-/// after its shard has refused it.
+/// Carries a call out on a node without a cluster. Only a split makes it try again: the call waits while its slot is
+/// frozen between two shards. A single node's commands have no ids, so one is repeated only after its shard has refused
+/// it.
 async fn on_single_node<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     call: &C,
@@ -159,6 +161,7 @@ async fn on_single_node<R: Runtime, C: LeaderCall>(
                 work.await
             };
             match result {
+                // A refused command has had no effect, so only the next attempt of a read counts as a repetition.
                 Err(Error::Moved) => attempt.may_repeat = C::READS,
                 result => return outcome::<C>(result, attempt.may_repeat),
             }
@@ -263,6 +266,7 @@ async fn seek<R: Runtime, C: LeaderCall>(
     let begun = R::Instant::now();
     // The leader that the last redirect has named.
     let mut hint = None;
+    // Whether an earlier attempt may have had an effect, so that the next one is a repetition.
     let mut may_repeat = false;
     let mut tries = 0;
     let mut last_group = None;
@@ -279,8 +283,8 @@ async fn seek<R: Runtime, C: LeaderCall>(
             .take()
             .filter(|id| *id != me)
             .or_else(|| groups::known_leader(node, group));
-        // A node without a replica of the group does not hear who leads it. A node with one knows, and any member knows
-        // such a node.
+        // A node without a replica of the group does not hear who leads it. So it asks a node with a replica, which
+        // knows the leader, or else any member, which knows such a node.
         let leader = leader
             .or_else(|| node.some_replica(group, tries))
             .or_else(|| any_other_member(node, tries));
@@ -455,6 +459,8 @@ pub(crate) async fn poll_at_node<R: Runtime>(
     poll: peer::Poll,
     may_wait: Duration,
 ) -> Result<PeerReply<peer::Given>, PeerError> {
+    // If the connection has no room for more long polls, the poll waits only briefly. It is still made, since the
+    // callers that fill the connection may be waiting for this very worker.
     let is_short =
         (LONG_POLLS_PERCENT..SHORT_POLLS_PERCENT).contains(&shared_percent_in_use(node, to));
     let may_wait = if is_short {
@@ -542,6 +548,7 @@ fn call_group<R: Runtime, T: Wire>(
     let begun = R::Instant::now();
 
     let within_ms = u64::try_from(may_wait.as_millis()).unwrap_or(u64::MAX);
+    // The slot is sent plus one, so that 0 means a call without a slot.
     let slot_and_one = match place {
         Place::Slot(slot) => u32::from(slot) + 1,
         Place::Group(_) => 0,
@@ -568,6 +575,7 @@ fn call_group<R: Runtime, T: Wire>(
         let Some(peers) = node.peers() else {
             return Err(PeerError::Unreachable("this node has no cluster".into()));
         };
+        // A long poll that shares a crowded connection is not sent, so that other calls still find room.
         let answer = if is_long_poll && shared_percent_in_use(node, to) >= LONG_POLLS_PERCENT {
             Err(delay_long_poll::<R>(CROWDED_PAUSE.get().min(may_wait)).await)
         } else {
@@ -599,6 +607,8 @@ impl<T> PeerReply<T> {
     }
 }
 
+/// Decodes another node's answer to a call: a result, a refusal, or a redirect to the leader that it knows, if any. An
+/// answer that cannot be decoded becomes an internal error.
 fn read_answer<T: Wire>(bytes: Bytes) -> PeerReply<T> {
     let unreadable = |error: prost::DecodeError| {
         Error::Internal(format!("a node's response cannot be decoded: {error}"))

@@ -28,13 +28,15 @@ pub(crate) fn of_namespace<R: Runtime>(node: &Node<R>, namespace_id: &str, level
     limits.at_level(level)
 }
 
-/// Refuses a completion that only another node's settings let in. Applied under the limits here, it would end its workflow.
+/// Refuses a workflow task completion that is above this leader's size limit, and that a node with other settings has
+/// let in. Applied under the limits here, it would end its workflow.
 pub(crate) fn admit_completion<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
     request: &RespondWorkflowTaskCompletedRequest,
 ) -> Result<(), Error> {
-    // The frontend may have added the namespace's name to a request that was at the limit.
+    // The frontend may have added the namespace's name to a request that was at the limit. The 3 bytes are for the
+    // tag and the length of that field.
     let size = request
         .encoded_len()
         .saturating_sub(request.namespace.len() + 3);

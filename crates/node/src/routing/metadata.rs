@@ -30,7 +30,9 @@ pub(crate) async fn commit<R: Runtime>(node: &Node<R>, command: Command) -> Resu
     Ok(reply)
 }
 
-/// The second half of [`commit`], for writes that the leader proposes in a call of their own.
+/// Waits until this node and all other live ones have applied what the metadata group has committed so far. The wait is
+/// bounded, and a failure is not reported. This is the second half of [`commit`], for writes that the leader proposes
+/// in a call of their own.
 pub(crate) fn await_live_nodes<R: Runtime>(node: &Node<R>) -> BoxFuture<'_, ()> {
     let applied = async {
         let Ok(index) = reads::committed_at_leader(node, METADATA_GROUP).await else {

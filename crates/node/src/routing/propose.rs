@@ -290,6 +290,8 @@ async fn propose_as_leader<R: Runtime>(
     }
 
     let turn = command_gate::await_turn(node, group, &command, queue_timeout).await?;
+    // Add what apply must know of worker versions. If the command pins a workflow to a version, that version's
+    // deployment is told after the command has succeeded.
     let pinned = version_facts::complete(node, group, &mut command)?;
     let has_caller = !mainstay_shard::is_background(&command);
     let epoch = groups::epoch_as_leader(node, group);
@@ -301,6 +303,7 @@ async fn propose_as_leader<R: Runtime>(
     {
         pinned.tell(node);
     }
+    // The entry has failed in apply here. Its caller is told so only when the replicas agree on that.
     if has_caller && matches!(reply, Err(Error::Discarded)) {
         return Err(Box::pin(discarded::await_verdict(node, group, epoch)).await);
     }
@@ -358,10 +361,13 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
     mut command: Command,
     proposal: Proposal,
 ) -> impl Future<Output = Result<Reply, Error>> + Send {
+    // Apply sees only the entry. So the command gets the speculative tasks that it may concern, and names the waiting
+    // polls for which apply is to start its new tasks at once.
     node.state().updates.attach(&mut command);
     let reserved = reserved_polls::reserve(node, &mut command);
 
-    // The subject is needed only to tell waiting callers of a refusal.
+    // The subject is the run that the command is about. It is needed only to tell that run's waiting callers of a
+    // refusal.
     let subject = if node.state().watchers.is_empty() {
         None
     } else {
@@ -434,7 +440,7 @@ pub(crate) fn uncancellable<R: Runtime, T: Send + 'static>(
 /// Encodes a command as a log entry, with the only time and randomness that applying it may use.
 fn stamped<R: Runtime>(node: &Node<R>, command: Command, proposal: Proposal) -> Bytes {
     let seed = R::random();
-    // The first entry of a level has it already.
+    // An entry carries the feature level by which it is applied. The entry that raises the level has the new one.
     let version = match &command.op {
         Some(Op::RaiseLevel(raise)) => raise.level,
         _ => node.level().now(),
@@ -497,6 +503,7 @@ pub(crate) async fn ensure_namespace<R: Runtime>(
     group: u32,
     namespace_id: &str,
 ) -> Result<(), Error> {
+    // `Ok(None)` means that the shard lacks nothing.
     if let Ok(None) = node.state().registry.missing(group, namespace_id) {
         return Ok(());
     }
@@ -515,7 +522,8 @@ pub(crate) async fn ensure_namespace<R: Runtime>(
         missing = node.state().registry.missing(group, namespace_id);
     } else if matches!(missing, Ok(Some(_))) && node.state().registry.is_ahead(group, namespace_id)
     {
-        // An older revision would take back a limit that is in force.
+        // The shard has a later revision than this node knows. Putting the older one would take back a limit that is in
+        // force.
         Box::pin(reads::catch_up(node, METADATA_GROUP)).await?;
         missing = node.state().registry.missing(group, namespace_id);
     }

@@ -56,6 +56,7 @@ pub(crate) async fn next_match<R: Runtime>(
             let principal = node.principal().cloned();
             Some(dispatch.poll_for(principal, queue.clone(), poller.clone(), node.time()))
         } else {
+            // With a lease from the owner, the poll may wait here for this node's own tasks. Otherwise this is `None`.
             dispatch.poll_locally(queue, poller, node.time())
         };
 
@@ -65,7 +66,7 @@ pub(crate) async fn next_match<R: Runtime>(
                 .await
             {
                 Some(Select2::First(matched)) => matched,
-                // A task may be being started for the poll, so it is ended in order and not just dropped.
+                // A task may be being started for the poll. So the poll is ended and awaited, not just dropped.
                 Some(Select2::Second(())) | None => return poll.ended().await.ok().flatten(),
             };
             // An error means that the poll must wait elsewhere now.
@@ -81,6 +82,7 @@ pub(crate) async fn next_match<R: Runtime>(
                 .await?
             {
                 Select2::First(Select2::First(Ok(matched))) => {
+                    // An empty answer long before the deadline means that the owner knows of the worker's shutdown.
                     remote_poll.ends_worker = matched.is_none() && is_early::<R>(deadline);
                     return matched;
                 }
@@ -117,7 +119,8 @@ async fn another_owner<R: Runtime>(node: &Node<R>, queue: &QueueKey, than: u64) 
     }
 }
 
-/// Lets a poll wait at the queue's owner. `epoch` is that of the members by which this node takes it for the owner.
+/// Lets a poll wait at the queue's owner. `None` if the poll ends without a task. `epoch` is that of the record of
+/// members by which this node has chosen `owner`.
 async fn poll_at<R: Runtime>(
     node: &Node<R>,
     owner: u64,

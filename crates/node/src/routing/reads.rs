@@ -147,6 +147,7 @@ pub(crate) async fn is_at_hand<R: Runtime>(node: &Node<R>, group: u32) -> Result
         return Ok(false);
     }
 
+    // A replica may not be read while an entry that failed here has no verdict: another replica may have applied it.
     let is_usable = await_applied(node, group, index).await?
         && groups::ensure_confirmed(node, group, &*node.0.stores.state).is_ok();
     if is_usable {

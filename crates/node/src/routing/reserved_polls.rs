@@ -74,7 +74,8 @@ impl<R: Runtime> Drop for PollReservations<R> {
     }
 }
 
-/// Reserves polls for a command and names them in it. None if there are none.
+/// On a single node, reserves waiting polls for the tasks that a command is likely to create, and names them in it. The
+/// entry that creates such a task then also starts it. `None` if no poll was reserved.
 pub(crate) fn reserve<R: Runtime>(
     node: &Node<R>,
     command: &mut Command,
@@ -152,6 +153,7 @@ fn needed_of<R: Runtime>(
     command: &Command,
     worker: &WorkerDetails,
 ) -> Option<PollingWorker> {
+    // The namespace ends the attempts of workers whose heartbeats stop, and so must know which worker has each.
     let is_watched = || {
         node.state()
             .registry
@@ -241,8 +243,8 @@ fn only_candidate(op: &Op) -> Option<CandidateQueue<'_>> {
     }
 }
 
-/// The tasks that a completion schedules. An eager activity is not among them: the completing worker gets it in the
-/// answer.
+/// The queues of the tasks that a workflow task's completion schedules. An eager activity is not among them: the
+/// completing worker gets it in the answer.
 fn scheduled(request: &RespondWorkflowTaskCompletedRequest) -> Vec<CandidateQueue<'_>> {
     let mut candidates = Vec::new();
     for command in &request.commands {

@@ -97,7 +97,8 @@ impl PinnedVersion {
     }
 }
 
-/// Completes a command with what this node knows of versions. Returns the version that it pins a workflow to.
+/// Adds to a command what apply must know of worker versions, and cannot look up: mostly whether a task queue is in a
+/// version. Returns the version that the command pins a workflow to, if any.
 ///
 /// # Errors
 /// The workflow would begin on a version that its task queue is not in.
@@ -313,8 +314,8 @@ fn target<R: Runtime>(node: &Node<R>, entity: &EntityKey, record: &RunRecord) ->
     }
 }
 
-/// The version that a child may begin on whose start is sent again, with its task queue. What cannot
-/// be read the engine reports.
+/// For a repair that sends the start of a child workflow again: the child's task queue, and the version that it may
+/// begin on. `None` if there is no such version, or if something cannot be read, which the engine then reports.
 fn asked_by_resent_start<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -323,6 +324,7 @@ fn asked_by_resent_start<R: Runtime>(
 ) -> Option<Question> {
     let parent = read(node, group, entity, &repair.run_id)?;
     let run = repair.run_id.parse().ok()?;
+    // `number` is the id of the event that initiated the child.
     let event = node
         .shard(group)
         .ok()?

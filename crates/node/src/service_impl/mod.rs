@@ -506,6 +506,7 @@ impl<R: Runtime> Service for Node<R> {
             }
         }
 
+        // Unloading ends the polls of the worker's sticky queue.
         let sticky_queue = QueueKey {
             namespace_id: namespace.id.clone(),
             name: request.sticky_task_queue,

@@ -204,6 +204,7 @@ impl NodeState {
 
         if self.leads(group) {
             shard.tasks(&mut |row| {
+                // A claim is the row of a running attempt. It is not offered to workers, and so not cached.
                 let is_cached = !is_claim(&row) && serving.serves(slot_of_task(&row));
                 if is_cached {
                     if outbound::is_call(&row) {
@@ -232,6 +233,7 @@ impl NodeState {
             })?;
         }
 
+        // Of a long backlog only the first tasks are offered. The others are spilled: only their sequences are kept.
         let (offered, spilled) = self.task_windows.sequences(group);
         audit.expect(group, "task", &tasks, &(&offered | &spilled));
         audit

@@ -57,7 +57,8 @@ impl CompletionPages {
         total_bytes(&lock(&self.by_token))
     }
 
-    /// Keeps a page. Returns the size of its completion so far.
+    /// Keeps a page of the completion with this task token. Returns the size of that completion so far. It first drops
+    /// completions whose next page is overdue, and then the least recently used ones until there is room.
     pub(crate) fn add(&self, token: Vec<u8>, page: Page, now: Timestamp) -> usize {
         let mut completions = lock(&self.by_token);
         completions

@@ -29,14 +29,16 @@ pub(crate) struct Discards {
 }
 
 impl Discards {
-    /// Records a discarded entry, and wakes `leader::discards`. `epoch` is the leadership epoch, if this node leads.
+    /// Records an entry that has failed in apply and was discarded, and wakes `leader::discards`. `epoch` is the
+    /// leadership epoch, if this node leads.
     pub(super) fn discarded(&self, discard: Discard, epoch: Option<u64>) {
         // Only the first discard of each leadership is remembered.
         if let Some(epoch) = epoch.filter(|epoch| !self.is_own(discard.index, *epoch)) {
             *lock(&self.first_as_leader) = Some((epoch, discard.index));
         }
 
-        // Only failures of timers, messages and tasks count towards setting an entity aside.
+        // An entity that keeps failing is set aside, that is taken out of service. Only failures of timers, messages
+        // and tasks count towards that, since the server repeats those by itself.
         if let Some(reason) = discard.reason.filter(|_| discard.is_background) {
             let mut failures = lock(&self.failures);
             for entity in discard.culprits {

@@ -64,7 +64,7 @@ impl DiskSpace {
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         *lock(&self.usage) = usage;
 
-        // The countdown stops at 0.
+        // Count down the samples for which a worker whose result was refused may still retry. The countdown stops at 0.
         let _was_zero =
             self.result_retries
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {

@@ -63,8 +63,8 @@ pub(super) fn best(seen: &Observation<'_>) -> Option<(Trigger, Change)> {
     ))
 }
 
-/// Predicts the move of a shard's work between two nodes, if it is allowed. If `to` has a replica of the shard, the
-/// leadership moves; otherwise the replica does.
+/// Predicts the higher of the two nodes' CPU loads after a shard's work has moved between them. If `to` has a replica
+/// of the shard, the leadership moves; otherwise the replica does. `None` if the move is not allowed or is pointless.
 fn predict(
     seen: &Observation<'_>,
     shard: &ShardLoad,
@@ -75,7 +75,8 @@ fn predict(
     let from_id = from.member.node_id;
     let to_id = to.member.node_id;
 
-    // Without an assignment every node has a replica. If those are too many, the planner has yet to decide.
+    // Without an assignment every node has a replica. If that is more than a shard should have, the replica planner
+    // has yet to choose among them, and the shard is left alone.
     let assignment = seen
         .status
         .replicas
@@ -96,6 +97,7 @@ fn predict(
         from.leads(group) && to.votes_in(group)
     };
 
+    // A shard moves again only after its rate has halved or doubled, so that moves end under a steady load.
     let is_idle = shard.busy <= 0.0;
     let was_moved_at_this_rate = assignment
         .and_then(|assignment| assignment.load_move)

@@ -63,8 +63,8 @@ impl Autoscaler {
             wanted.push(load_move);
         }
 
-        // While the cluster changes, only the count of nodes means anything: a copy makes load, and leaves samples of
-        // shards that were wider.
+        // While the cluster changes, only the trigger that counts nodes is reliable: copying a shard adds load, and
+        // the samples may still show a shard as it was before its split.
         let is_stable = seen.is_stable();
         wanted.retain(|(trigger, _)| is_stable || matches!(trigger, Trigger::Nodes(_)));
 
@@ -124,6 +124,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 
     while node.every(node.config().scaling.get().sample_every()).await {
         let state = node.state();
+        // A held cluster, such as a restored one that an operator has not released yet, is not scaled.
         let is_in_charge = state.leads(METADATA_GROUP)
             && !node.is_held()
             && node.level().now() >= features::AUTO_SCALING;

@@ -72,11 +72,13 @@ impl<'a> Observation<'a> {
     }
 
     /// Whether the cluster is at rest, so that it may be changed. It is not while a node is down, drained, leaving or
-    /// of another release, a replica moves or is rebuilt, a shard is split, or a discard lacks its verdict.
+    /// of another release, a replica moves or is rebuilt, a shard is split, or replicas have yet to agree that an entry
+    /// has failed in apply (the *verdict*).
     pub(super) fn is_stable(&self) -> bool {
         let release = self.reports().next().map(|first| &first.member.version);
         let is_sound = |node: &Report<'_>| {
             let is_working = node.member.alive && !node.member.drained && !node.member.leaving;
+            // Despite its name, `fenced` is the reason for a replica's quarantine.
             let has_quarantined_replica = node
                 .status
                 .groups
@@ -91,6 +93,7 @@ impl<'a> Observation<'a> {
         let are_all_nodes_sound =
             self.reports().filter(is_sound).count() == self.status.nodes.len();
 
+        // An assignment is `placed` once its group has exactly the assigned members.
         let are_replicas_settled = self.status.next_move.is_empty()
             && self
                 .status

@@ -70,7 +70,8 @@ fn for_shard(
     load: &ShardLoad,
 ) -> Option<(Trigger, Change)> {
     let shard = load.group;
-    // A shard that is too narrow to split counts as even, so that operators are told of that obstacle.
+    // A split helps only if it moves a fair share of the bytes or commands. A shard with too few slots to be split
+    // passes this test, so that operators are told of that obstacle.
     let is_even = |share| EVEN.contains(share) || seen.placement.half_of(shard).is_err();
 
     let is_large = load.bytes > seen.scaling.shard_bytes_max;
@@ -83,7 +84,7 @@ fn for_shard(
         return Some((Trigger::LargeShard(shard), Change::Split { shard, reason }));
     }
 
-    // A slow disk makes every shard look busy. Beyond one for each core, more of them would not help.
+    // A slow disk makes every shard look busy. More busy shards than the node has cores would not help.
     let busy_shards = leader
         .load
         .shards

@@ -34,6 +34,7 @@ pub(crate) async fn decide_abort<R: Runtime>(
     reads::catch_up(node, METADATA_GROUP).await?;
     let split = last_split_of(node, shard)?;
 
+    // A split stops being abortable at its commit, which comes while its phase is still `Copying`.
     if split.phase() == Phase::Copying && !split.is_abortable {
         return Err(Error::FailedPrecondition(format!(
             "the split of shard {shard} can only go forward: it is handing its slots over, or it began below feature level {}",
@@ -144,12 +145,14 @@ pub(super) async fn limit_freezes<R: Runtime>(node: &Node<R>) {
     }
 }
 
-/// Watches one split until it is committed or aborted.
+/// Watches one split until it is committed or aborted, and aborts it if its slots stay frozen for too long. Calls for
+/// frozen slots wait, since neither shard serves them.
 async fn limit_freeze<R: Runtime>(node: &Node<R>, split: &SplitRecord) {
     let is_abortable = || split_to(node, split.target).is_some_and(|split| split.is_abortable);
     let mut frozen_since = None;
 
     while node.every(LOOK_EVERY.get()).await && is_abortable() {
+        // The slots are not frozen yet.
         if !node.state().serving(split.source).has_left_to(split.target) {
             continue;
         }

@@ -46,6 +46,7 @@ pub(super) async fn move_slots<R: Runtime>(
     split: &SplitRecord,
 ) -> Result<(), Error> {
     let leadership = node.group(split.source)?.leadership();
+    // Each attempt is a session with an id of its own. The target takes imports only from the latest session.
     let mut session = Session {
         node,
         split,
@@ -59,6 +60,8 @@ pub(super) async fn move_slots<R: Runtime>(
         return Ok(());
     }
 
+    // The commit of a split records the digest of its verified copy in the metadata group. If the target still has
+    // that copy, only the hand-over is left.
     let committed_digest = session.read_committed_digest().await?;
     if session.finds_committed_copy(committed_digest).await? {
         sometimes!("split: copy of an earlier leader's commit handed over");
@@ -71,8 +74,8 @@ pub(super) async fn move_slots<R: Runtime>(
         return Ok(());
     }
 
-    // An earlier leader's commit can still arrive. No abort is possible then, and the copy may be waiting for a verdict or a
-    // digest of that lost leader. So this attempt ends, and the next one goes by the commit.
+    // An earlier leader's commit can still arrive. No abort is possible then, and the copy may be waiting for an answer
+    // of that lost leader. So this attempt ends, and the next one goes by the commit.
     let verifier = session.verifier();
     let late_commit = async {
         while verifier.committed_digest() == committed_digest {
@@ -114,10 +117,12 @@ struct VerifiedCopy<R: Runtime> {
     last_rows: usize,
 }
 
-/// Copies the rows of the slots, freezes them, and has the copy verified.
+/// Copies the rows of the moving slots, freezes the slots so that their rows stop changing, copies the rest, and
+/// compares the copy with a majority of the source's voters.
 async fn copy_and_verify<R: Runtime>(
     session: &mut Session<'_, R>,
 ) -> Result<VerifiedCopy<R>, Error> {
+    // Until the replicas agree on each entry that failed here, the rows here may lack one that another has applied.
     session.await_verdicts().await?;
     session.begin().await?;
 
@@ -141,6 +146,7 @@ async fn copy_and_verify<R: Runtime>(
     let last_keys = changes.and_then(|changes| changes.take());
     session.await_verdicts().await?;
 
+    // Without the keys of the rows that changed last, all rows have to be compared while the slots are frozen.
     let compares_all = last_keys.is_none();
     sometimes!(compares_all, "split: all rows compared during the freeze");
     let last_rows = match last_keys {
@@ -259,9 +265,11 @@ impl<'a, R: Runtime> Session<'a, R> {
         Ok(copy_digest == committed_digest)
     }
 
-    /// Lets the target serve the slots.
+    /// Lets the target serve the slots. Fails with [`Error::Moved`] if the slots are not frozen here, or if the target
+    /// has not taken them over.
     async fn hand_over(&self) -> Result<(), Error> {
-        // Before the freeze the source still makes sequences, so its time and its index would be too low for the target.
+        // The target's time and its sequences, which number tasks and messages, must continue above the source's. Those
+        // are final for the moving slots only once they are frozen.
         let source = self.node.shard(self.split.source)?;
         let serving = source.serving().map_err(unreadable)?;
         if !serving.has_left_to(self.split.target) {
@@ -442,8 +450,11 @@ impl<'a, R: Runtime> Session<'a, R> {
         Ok(self.node.within(next_look, work).await)
     }
 
-    /// Compares all rows once, and sends those that differ. Returns their number. The target's replica here must have all
-    /// imports, as it has after the session's beginning and after the freeze.
+    /// Compares all moving rows of the source with the target's once, and sends those that differ. Returns their
+    /// number. `changes` tracks the rows that change meanwhile, if the slots are still served.
+    ///
+    /// The target's replica here must have applied all imports, as it has after the session's beginning and after the
+    /// freeze.
     async fn copy_all(&mut self, changes: Option<&ChangeTracker<'_>>) -> Result<usize, Error> {
         let SplitRecord { source, target, .. } = *self.split;
         let slots = self.slots();

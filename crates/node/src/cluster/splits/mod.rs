@@ -66,8 +66,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 
 /// Takes the steps of each split whose source this node leads.
 async fn lead_splits<R: Runtime>(node: &Node<R>) {
-    // The target of the last split that this node saw served, and since when. Followers note it too, or each change of leaders would
-    // delay the end of the split, and with it moves and removals.
+    // The target of the last split that this node saw in the phase `Served`, and since when. The source's rows are
+    // dropped some time after that. Followers note it too, or each change of leaders would delay the end of the split,
+    // and with it moves and removals.
     let mut served: Option<(u32, R::Instant)> = None;
 
     while !node.is_stopped() {
@@ -83,7 +84,8 @@ async fn lead_splits<R: Runtime>(node: &Node<R>) {
         }
 
         let mut pause = LOOK_EVERY.get();
-        // A release must find each schedule in one shard, so a held cluster only ends a freeze or carries out an abort.
+        // A held cluster, such as a restored one, does no work until it is released, and the release must find each
+        // schedule in one shard. So a held cluster goes on with a split only if that is frozen or aborted.
         let is_held = node.is_held()
             && !split.is_aborted()
             && !node.state().serving(split.source).has_left_to(split.target);
@@ -272,7 +274,7 @@ async fn go_on_with<R: Runtime>(
         );
     }
 
-    // Lists may still read the source's rows by the old table.
+    // Lists may still read the source's rows by the old table of slots, so the rows are kept for a while.
     node.sleep(
         DROP_AFTER
             .get()

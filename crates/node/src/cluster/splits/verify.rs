@@ -126,7 +126,8 @@ impl<R: Runtime> Verifier<'_, R> {
     pub(super) async fn verify(&self, has_compared_all: bool) -> Result<u64, Error> {
         let SplitRecord { source, target, .. } = *self.split;
 
-        // Busy followers apply their logs late, unless a heartbeat tells them what is committed.
+        // Busy followers apply their logs late, unless a heartbeat tells them what is committed. The read index is
+        // requested only because it sends one.
         if !self.node.is_single_node() {
             let _confirmed = self.node.group(source)?.read_index().await;
         }
@@ -172,11 +173,13 @@ impl<R: Runtime> Verifier<'_, R> {
             }
         }
 
-        // If the digests differ here, the split cannot be aborted, and goes on with rows that are not the right ones.
+        // The copy should have the digest that was committed, or else the majority's. If it has not, the split can no
+        // longer be aborted and goes on with the wrong rows, so operators must be told.
         if copy_digest != votes.committed.unwrap_or(majority) {
             self.raise_alarm().await;
         }
 
+        // An outvoted follower is to be quarantined.
         if votes.digests.values().any(|digest| *digest != majority) {
             self.find_odd_replica();
         }
@@ -352,6 +355,7 @@ fn digest_here<R: Runtime>(
     session: u64,
 ) -> Result<Option<u64>, Error> {
     let shard = node.shard(group)?;
+    // This counter changes whenever a snapshot replaces the rows. It is `None` during an install and in quarantine.
     let installs = node.group(group)?.installs().ok_or(Error::Moved)?;
     let generation = DigestGeneration { session, installs };
 

@@ -30,6 +30,8 @@ impl LeaderCall for ReadActivity {
         Call::ReadActivity(self.clone())
     }
 
+    /// Reads a standalone activity once it has closed, if `awaits_close` is set, or else once it has made more than
+    /// `after_transitions` state transitions. The result has no record if the attempt's time is up first.
     async fn run<R: Runtime>(
         self,
         node: &Node<R>,
@@ -99,6 +101,8 @@ impl LeaderCall for ReadNexusOperation {
         Call::ReadNexusOperation(self.clone())
     }
 
+    /// Reads a standalone Nexus operation once it has closed, or has reached the awaited stage and made more than
+    /// `after_transitions` state transitions. The result has no record if the attempt's time is up first.
     async fn run<R: Runtime>(
         self,
         node: &Node<R>,

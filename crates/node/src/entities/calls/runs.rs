@@ -79,6 +79,8 @@ impl LeaderCall for AwaitFastForward {
         Call::AwaitFastForward(self.clone())
     }
 
+    /// Waits for the result of a workflow's fast-forward, following the workflow from run to run. If the attempt's time
+    /// is up first, the result is `PollTimeout`.
     async fn run<R: Runtime>(
         self,
         node: &Node<R>,

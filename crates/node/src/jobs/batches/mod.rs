@@ -56,6 +56,7 @@ const TRIES_MAX: u32 = 50;
 /// Makes sure that every running job has a task, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut next_look = R::Instant::now();
+    // The loop pauses while the cluster is held, as after a restore, and ends when the node stops.
     while node.until_released().await {
         let changed = node.state().batches.take_changed();
         let now = R::Instant::now();
@@ -89,6 +90,7 @@ async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
     // How often the next target was busy.
     let mut tries = 0;
 
+    // The work pauses while the cluster is held, as after a restore.
     while node.until_released().await && node.state().leads(node.route(&entity)) {
         let Some(job) = shown::read_job(node, &entity).ok().filter(Job::is_running) else {
             return;
@@ -251,7 +253,8 @@ pub(crate) async fn begin_batch<R: Runtime>(
     .await
 }
 
-/// The part of [`begin_batch`] that runs in its turn.
+/// Starts a batch job, unless its namespace already runs as many as it may. This is the part of [`begin_batch`] that
+/// runs for one call at a time.
 async fn begin_batch_now<R: Runtime>(
     node: &Node<R>,
     namespace: Namespace,

@@ -98,6 +98,7 @@ fn activities_command(operation: &Operation, execution: &WorkflowExecution) -> R
         }
     };
 
+    // An operation that selects no activities applies to all of them.
     Ok(Op::OperateActivities(OperateActivities {
         run_id: execution.run_id.clone(),
         identity: identity.clone(),
@@ -272,6 +273,7 @@ fn reset_point<R: Runtime>(
                 .map(|_| &*run_id);
             return point_of_build(points.unwrap_or_default(), &build_id, only_in, node.now());
         }
+        // The rest is about a workflow task: the run's first one (`true`) or its last one (`false`).
         Some(Target::FirstWorkflowTask(())) => true,
         Some(Target::LastWorkflowTask(())) => false,
         None => operation.reset_type() == ResetType::FirstWorkflowTask,
@@ -281,8 +283,8 @@ fn reset_point<R: Runtime>(
     Ok(FoundResetPoint { run_id, event_id })
 }
 
-/// The id of the event that completed a run's first workflow task, or its last one. If none was completed, it is the id after the
-/// last one that was scheduled.
+/// The id of the event that completed a run's first workflow task if `is_first` is set, and otherwise its last one. If
+/// none was completed, it is the id that follows the event which scheduled the last workflow task.
 fn workflow_task_end(
     shard: &Shard,
     entity: &EntityKey,
@@ -302,6 +304,7 @@ fn workflow_task_end(
                 _ => {}
             }
         }
+        // The scan goes on while this is true.
         !(is_first && completed.is_some())
     };
     shard

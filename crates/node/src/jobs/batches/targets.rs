@@ -55,13 +55,15 @@ pub(super) async fn targets<R: Runtime>(
             entity_id
         }
     };
+    // Only the first read counts the job's targets.
     let total = if is_first_read {
         gather::gather_counts(node, list.clone()).await?.count
     } else {
         0
     };
 
-    // A page may have no targets though more follow, so pages are read until one has.
+    // A reset skips runs that have started or closed since the job began, which may be its own results. So a page may
+    // have no targets though more follow, and pages are read until one has.
     let since = changed_since(job);
     let mut list = list.page(size, job.record.position.to_vec());
     loop {
@@ -97,6 +99,7 @@ fn named(job: &Job, size: usize, is_first_read: bool) -> TargetPage {
         });
     let all: Vec<WorkflowExecution> = listed.chain(targets).collect();
 
+    // The position is the number of targets that are done, in big-endian bytes. It is empty at the beginning.
     let done = <[u8; 8]>::try_from(job.record.position.as_ref()).map_or(0, u64::from_be_bytes);
     let total = if is_first_read { all.len() as i64 } else { 0 };
     let left = all

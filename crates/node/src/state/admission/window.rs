@@ -146,6 +146,7 @@ impl Window {
         workers: impl FnOnce() -> Workers,
     ) {
         let latency = completion.latency;
+        // A command that had no other in flight shows the unloaded latency, which is kept as a moving average.
         if completion.was_alone {
             let average = self.unloaded_latency.map_or(latency.as_nanos(), |before| {
                 (7 * before.as_nanos() + latency.as_nanos()) / 8
@@ -202,7 +203,8 @@ impl Window {
         }
     }
 
-    /// The size that follows from the sample that ends now.
+    /// The next size of the window, which limits the new commands in flight, from the sample that ends now. `others`
+    /// are the commands that are no new work, and `workers` tells whether workers wait for tasks or fall behind.
     fn next_size(&self, now: Timestamp, workers: Workers) -> f64 {
         let Sample {
             new_work,
@@ -231,6 +233,7 @@ impl Window {
         } else {
             OTHERS_WHILE_TASKS_WAIT
         };
+        // On a busy server, new work gets only this many commands in flight.
         let share = others_in_flight / others_per_new_command;
 
         let was_full = peak + 1.0 > self.size;
@@ -251,7 +254,8 @@ impl Window {
         }
     }
 
-    /// The pace for the size that was just set. None if new work is not paced.
+    /// The pace for the size that was just set: the least time for which a new command holds its permit. `None` if new
+    /// work is not paced.
     fn next_pace(&self, workers: Workers) -> Option<Duration> {
         let paced_below = if workers == Workers::AreBehind {
             SIZE_INITIAL.get()

@@ -86,7 +86,8 @@ impl LockedGroup<'_> {
                 node.read_timers_again();
             }
 
-            // The load after an invalidation finds only the rows that are left, so it would leave this one in its queue.
+            // A leader whose cache is invalidated does this too. Its next load finds only the rows that are left, and
+            // so would leave this task in its queue.
             Effect::TaskRemoved(row) if role != Role::Follower && row.kind() != Kind::Permit => {
                 self.cache.load.note_deleted_task(&row);
                 self.remove_task(&row, now);
@@ -94,6 +95,7 @@ impl LockedGroup<'_> {
 
             // All others concern only the leader.
             _ if role != Role::Leader => {}
+            // A permit is the row of an attempt that runs in a queue with a concurrency limit.
             Effect::TaskAdded(permit) if permit.kind() == Kind::Permit => {
                 node.dispatch.permit_taken(group, &permit, now);
             }
@@ -185,6 +187,7 @@ impl LockedGroup<'_> {
     fn noted(&self, note: Note) {
         let node = self.node;
         match note {
+            // A running attempt was cancelled, or its workflow has closed. Its worker is to be told to cancel it.
             Note::AttemptUnwanted {
                 namespace_id,
                 control_queue,
