@@ -116,6 +116,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         let (as_start, task_queue) = self.resolve_target(target).await?;
         let origin = CallOrigin::of(&head.extensions);
+        // The metrics record the call from here until `measured.end`.
         let measured = self.nexus_calls.begin::<R, S>(
             &self.service,
             DISPATCH,
@@ -238,6 +239,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .verify_completion_token(completion::token_of(&head.headers))
             .await
             .map_err(refusal_of)?;
+        // There is no token if it is missing or invalid. `deny_completion` records that in the audit log.
         let Some(token) = token else {
             let refusal = self.deny_completion(&head);
             // As recorded from Temporal, mistakes in the headers or the body are reported before an invalid token.
@@ -269,6 +271,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let about = self.about(&response_in(&namespace.name));
         let mut audit = self.begin_audit(&COMPLETION_POLICY, &origin, &about);
 
+        // If the sender is known, the new history events name it as their principal.
         let with_principal = self.with_principal(&COMPLETION_POLICY, &origin);
         let service = &with_principal.as_ref().unwrap_or(self).service;
         let completed = service
@@ -307,6 +310,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .namespace_after_catch_up(namespace_id)
             .await?
             .ok_or_else(|| handler_error(NOT_FOUND, "the handler's namespace is deleted"))?;
+        // The sender needs the same right as a worker that responds to a Nexus task in the handler's namespace.
         let response = response_in(&namespace.name);
         if let Err(refusal) = self.authorize(&COMPLETION_POLICY, &origin, &response) {
             let about = self.about(&response);

@@ -77,6 +77,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             request.namespace(),
             budget,
         );
+        // `about` is what the audit event says of the request. From here on the call gets one, however it ends.
         let about = frontend.about(&*request);
         let mut audit = frontend.begin_audit(&method.policy, &origin, &about);
 
@@ -137,6 +138,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             }
         }
 
+        // This only checks the namespace.
         self.namespace(&request.namespace)?;
         let add = |record: &mut NamespaceRecord| add_attributes(record, &request.search_attributes);
         self.frontend
@@ -153,6 +155,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         if request.search_attributes.is_empty() {
             return Err(invalid("SearchAttributes are not set on request."));
         }
+        // This only checks the namespace.
         self.namespace(&request.namespace)?;
         for name in &request.search_attributes {
             let is_column = || columns().any(|(column, _)| column == *name);

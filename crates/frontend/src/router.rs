@@ -222,6 +222,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
 
         let workflow_method =
             find(Frontend::METHODS, method).filter(|_| service == WORKFLOW_SERVICE);
+        // This counts the call against the node's memory limits. The request's share is freed when it is dropped.
         let memory = CallMemory::new(
             self.resources(),
             workflow_method.map(|method| &method.policy),
@@ -381,8 +382,10 @@ fn not_grpc() -> Response<Body> {
     answer
 }
 
-/// Gives errors of the gRPC library the texts that Temporal's clients know. `is_held_down`: whether the limit is lower than
-/// configured, because of the feature level.
+/// Gives errors of the gRPC library the texts that Temporal's clients know. Any other response is returned as it is.
+///
+/// `limit` is the size limit of the request. `is_held_down` says whether it is lower than configured until the cluster
+/// reaches a higher feature level; an error about the size then says so.
 fn translate(
     answer: Response<Body>,
     limit: usize,

@@ -91,9 +91,9 @@ pub async fn serve_router<R, S>(
         ..
     } = *router.config();
     let closing = router.closing().clone();
+    let aborting = ShutdownSignal::default();
     // Nothing is ever sent on the channel. Each connection holds a clone of `open`, so `all_closed` resolves when the
     // last one has ended.
-    let aborting = ShutdownSignal::default();
     let (open, mut all_closed) = mpsc::channel::<Infallible>(1);
     let connections = Connections {
         router,
@@ -176,6 +176,7 @@ async fn serve_connection<R: Runtime, S: Service>(
     let certificate = R::certificate(stream.get_ref());
     let age = age_max::<R>(router.config().connection_age.get(), certificate.as_deref());
     let host = Host::<R>::new();
+    // A corked stream buffers what is written. `drive`, below, runs the connection and flushes that buffer.
     let stream = CorkedStream::new(stream);
     let connection = http2::Builder::new(host.clone())
         .timer(host)

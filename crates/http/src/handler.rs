@@ -204,8 +204,10 @@ impl<B: Backend> Handler<B> {
         T::Error: std::error::Error + Send + Sync + 'static,
     {
         let (head, body) = request.into_parts();
+        // The guard refuses unknown host names (DNS rebinding) and cross-site writes (CSRF).
         self.check_guard(&head)?;
 
+        // This backend adds the HTTP client's address, certificate and identity to each call.
         let backend = OnBehalf::new(self.backend.clone(), &head.extensions);
         let path = head.uri.path();
         let verb = if head.method == Method::HEAD {
@@ -316,8 +318,8 @@ impl<B: Backend> Handler<B> {
     {
         let (head, body) = request.into_parts();
 
-        // Completions skip the guard: their token authenticates them, and their sender would give up for good if a host
-        // name were missing from the allowlist.
+        // Completions skip the guard against DNS rebinding and CSRF. Their token authenticates them, and their sender
+        // would give up for good if a host name were missing from the allowlist.
         if matches!(route, Route::Handler(..))
             && let Err(problem) = self.check_guard(&head)
         {

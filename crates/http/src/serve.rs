@@ -142,6 +142,7 @@ pub async fn serve_with<F, A, T>(
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+            // At the limit of connections this closes an idle one, or else waits for one to end.
             let permit = acquire_permit(&permits, &idle).await;
 
             let answer = answer.clone();
@@ -231,6 +232,7 @@ async fn serve_connection<F, A, T>(
             request.extensions_mut().insert(certificate.clone());
         }
 
+        // The connection counts as busy, and not as idle, until the body of the response is dropped.
         let busy = connection_activity.begin();
         let response = answer(request);
         async move { Ok::<_, Infallible>(response.await.map(|body| CountedBody { body, _busy: busy })) }

@@ -132,6 +132,7 @@ async fn measure(options: Arc<Options>, reach: &Arc<dyn Reach>) -> Result<Report
     )
     .await?;
     let server = Arc::new(server);
+    // Add the search attributes that the load will set, and start the workflows that stay open in the background.
     attributes::add(&server, &options).await?;
     load::leave_open(&server, &options).await?;
 

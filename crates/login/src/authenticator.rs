@@ -160,6 +160,7 @@ impl Login {
             tracing::warn!(caller = name, "{remark}");
         }
 
+        // Each configured rule is evaluated against the claims, and the grants of those that match are added.
         let verdicts = config.rules.explain_claims(claims);
         log_remarks(&name, &verdicts);
         grants.extend(sum(&verdicts));

@@ -53,6 +53,7 @@ impl Migration {
         let has_ended = self.terminate_runs().await?;
         self.terminate_activities().await?;
 
+        // Compare each recently closed run, also one just terminated, with its copy, and deliver what the copy lacks.
         let closed = RunList::ClosedSince(self.last_pass_ns());
         self.for_each_run(closed, &|info| {
             self.reconcile(info.execution.unwrap_or_default()).boxed()
@@ -160,6 +161,7 @@ impl Migration {
             );
         }
 
+        // These leading events need no delivery. `adopt` handles a run of which the target has no copy.
         let settled_events = match found(self.common_prefix(&id, &events).await)? {
             Some(length) => length,
             None => self.adopt(&run, &events).await?,

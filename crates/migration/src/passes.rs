@@ -194,6 +194,7 @@ impl Migration {
             .await;
 
         for _ in 0..ROUNDS_MAX {
+            // Copy the runs that are open on one side only, and then those that have closed since the last pass.
             let has_new_open = self.copy_differences(pass).await?;
             let has_new_closed = self.copy_closed(pass).await?;
             if !(has_new_open || has_new_closed) || self.is_blocked() {

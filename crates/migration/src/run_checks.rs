@@ -207,6 +207,7 @@ impl Migration {
             }
         }
 
+        // A run is busy while a worker has its workflow task, since new signals are not in the history yet.
         if let Some(obstacle) = of_workflow_task(run) {
             return Ok(Some(obstacle));
         }
@@ -222,6 +223,7 @@ impl Migration {
     /// Finds an obstacle in the source's messages between a run and its children. One that is still under
     /// way would be lost in the copy.
     pub(crate) async fn check_relations(&self, run: &Run) -> Result<Option<Obstacle>> {
+        // A run is busy while a worker has its workflow task, since new signals are not in the history yet.
         if let Some(obstacle) = of_workflow_task(run) {
             return Ok(Some(obstacle));
         }

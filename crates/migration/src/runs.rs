@@ -274,7 +274,7 @@ impl Migration {
             .await?
             .filter(|run| !self.is_skipped(run))
         else {
-            // The deletion of a run closes it for its relatives.
+            // The run is deleted at the source, or skipped. An open copy is removed, which closes it for its relatives.
             if let Some(copy) = copy
                 .as_ref()
                 .filter(|copy| copy.is_open() && pass != Pass::Ahead)
@@ -292,11 +292,13 @@ impl Migration {
                 .await;
         };
 
+        // The description alone may show that the run cannot be copied, as with a pending Nexus operation.
         if let Some(obstacle) = run_checks::of_description(&run, &self.source_id) {
             return Ok(Outcome::Stopped(obstacle));
         }
 
         let is_final = pass != Pass::Ahead;
+        // A pass ahead, made while the source still works, notes what would lengthen the pause or not survive it.
         if !is_final {
             self.note_short_timeouts(&run);
             self.note_failing_task(&run);
@@ -305,6 +307,7 @@ impl Migration {
         let has_changed = copy
             .as_ref()
             .is_none_or(|copy| copy.fingerprint() != run.fingerprint());
+        // The final pass must not copy a run while a message between it and a child is under way.
         if is_final
             && (has_changed || run.is_open())
             && let Some(obstacle) = self.check_relations(&run).await?
@@ -313,6 +316,7 @@ impl Migration {
         }
 
         let is_current = requested.run_id.is_empty();
+        // `transfer` imports the history, and returns an outcome only if something has kept the run from being copied.
         if has_changed
             && let Some(outcome) = self
                 .transfer(&run, copy.as_deref(), is_current, is_final)
@@ -380,6 +384,7 @@ impl Migration {
             add_workflow_id(first, id);
         }
 
+        // It is a blocker if a client or worker has used the run after the source was to be stopped.
         if is_final {
             self.check_late_use(run, copy, &events);
         }

@@ -384,6 +384,7 @@ impl Migration {
             );
         }
 
+        // This removes the migration's pause from the description, and yields the time that its note recorded.
         let next_action_ns = take_pause(&mut description).unwrap_or(0);
         if let Some(Action::StartWorkflow(workflow)) = description
             .schedule

@@ -54,6 +54,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             request.deployment_options.as_ref(),
             request.worker_version_capabilities.as_ref(),
         );
+        // This makes the worker's deployment version known, if it has one.
         self.register_worker(
             &namespace,
             worker,
@@ -61,6 +62,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             TaskQueueType::Activity,
         )
         .await?;
+        // This checks the names of the worker that are stored with each attempt that it gets.
         self.normalise_worker(
             &namespace,
             &mut request.worker_instance_key,

@@ -129,6 +129,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             request.namespace(),
             call.budget,
         );
+        // `about` is what the logs and the audit event say of the request.
         let about = self.about(&*request);
         let mut audit = self.begin_audit(policy, &origin, &about);
 
@@ -152,7 +153,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                     .or(with_principal);
                 let handler = (method.handle)(frontend.as_ref().unwrap_or(self), call, request);
 
-                // A call that waits ends when its credentials are revoked.
+                // A read that waits ends when its caller loses the authorization. A call that changes state runs on.
                 let answer = either(
                     handler.instrument(span.clone()),
                     self.until_revoked(policy, &origin, &about),

@@ -44,6 +44,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<StartNexusOperationExecutionRequest>,
     ) -> CallResult<StartNexusOperationExecutionResponse> {
         let mut request = call.request;
+        // This only checks that standalone operations are available in the namespace.
         self.namespace_of_operations(&request.namespace)?;
         let namespace = self.namespace_for_start(&request.namespace)?;
         nexus_operation::normalise_start(&mut request, &namespace, self.blobs(&namespace))?;

@@ -58,6 +58,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             request.deployment_options.as_ref(),
             request.worker_version_capabilities.as_ref(),
         );
+        // This makes the worker's deployment version known, if it has one.
         self.register_worker(
             &namespace,
             worker,

@@ -32,6 +32,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             self.blobs(&namespace),
             &self.service,
         )?;
+        // Time skipping may be switched off in the namespace.
         self.check_skipping(&namespace, request.time_skipping_config.as_ref())?;
         if self
             .config
@@ -72,6 +73,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             self.blobs(&namespace),
             self.service.feature_level(),
         )?;
+        // Time skipping may be switched off in the namespace.
         self.check_skipping(&namespace, request.time_skipping_config.as_ref())?;
 
         let workflow_id = request.workflow_id.clone();

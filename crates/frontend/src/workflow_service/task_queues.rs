@@ -110,8 +110,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(response)
     }
 
-    /// The configuration that an update is about to replace. `None` without an audit log, or if the queue's owner does
-    /// not answer: that is no reason to refuse the update.
+    /// The configuration that an update is about to replace, for the update's audit event.
+    ///
+    /// `None` without an audit log, if the update names no type of task queue, or if the node that owns the queue fails
+    /// to describe it. Such a failure is no reason to refuse the update.
     async fn config_for_audit(
         &self,
         namespace: &Namespace,

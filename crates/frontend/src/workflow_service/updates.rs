@@ -51,6 +51,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         normalise_update::<R>(&mut request)?;
         let attachment = self.callbacks_of(&namespace, &mut request)?;
+        // An update that is complete already needs no callbacks if the caller waits only for its acceptance.
         let attachment = self.unless_complete(&namespace, attachment, &request).await;
         let wait_limit = self.wait_limit(call.budget, call.valid_for);
 
@@ -168,6 +169,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
 
         let wait_limit = self.wait_limit(call.budget, call.valid_for);
+        // The attachment is the update's completion callbacks, which `attach` adds once the update is accepted.
         let attachment = self
             .unless_complete(&namespace, valid_update?, &update)
             .await;
@@ -175,6 +177,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             self.service
                 .update_with_start(namespace.clone(), start.clone(), update.clone(), limit)
         };
+        // A call that arrives when the server is shutting down already is refused if it has to wait.
         let is_late = self.closing.has_begun();
         let result = match self.closing.unless(send(wait_limit)).await {
             Some(result) => result,

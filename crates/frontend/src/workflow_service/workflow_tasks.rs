@@ -37,6 +37,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             request.deployment_options.as_ref(),
             request.worker_version_capabilities.as_ref(),
         );
+        // This makes the worker's deployment version known, if it has one.
         self.register_worker(
             &namespace,
             worker,
@@ -82,6 +83,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         {
             forbid_eager_activities(&mut request.commands);
         }
+        // This checks the names of the worker that are stored with the attempts that it gets.
         self.normalise_worker(
             &namespace,
             &mut request.worker_instance_key,
@@ -91,6 +93,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let invalid_inputs = self.normalise_system_commands(&namespace, &mut request.commands)?;
         request.namespace = namespace.name.clone();
         let blobs = self.blobs(&namespace);
+        // A query result over the blob limit becomes a failure of that query.
         for result in request.query_results.values_mut() {
             bound_query_result(result, blobs);
         }
@@ -113,6 +116,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         response.workflow_task = completion
             .workflow_task
             .map(|task| Box::new(with_token(seal, task)));
+        // The time at which a restored cluster resumed work, or else 0, is a part of each activity's fencing token.
         response.activity_tasks = completion
             .activity_tasks
             .into_iter()

@@ -190,6 +190,7 @@ pub(crate) async fn decide<R: Runtime>(
     node: &Node<R>,
     wanted: ArchiveRecord,
 ) -> Result<Option<ArchiveRecord>, Error> {
+    // The node must know whether its cluster was restored, and the cluster's feature level must have backups.
     node.state().restored.ensure_known()?;
     restore_point::check_level(node)?;
 

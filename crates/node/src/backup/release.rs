@@ -153,6 +153,7 @@ pub(crate) async fn release<R: Runtime>(
     node: &Node<R>,
     request: &ReleaseClusterRequest,
 ) -> Result<ReleaseClusterResponse, Error> {
+    // This fails until the node has learned from the metadata group whether the cluster was restored.
     node.state().restored.ensure_known()?;
     let restored = || {
         node.state()
@@ -162,6 +163,7 @@ pub(crate) async fn release<R: Runtime>(
     };
     reads::catch_up(node, METADATA_GROUP).await?;
 
+    // A fence stops the cluster so that a standby can take over.
     let current_fence = node.fence();
     let is_fenced = current_fence.epoch != 0;
     if is_fenced {

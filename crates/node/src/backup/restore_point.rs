@@ -78,9 +78,11 @@ pub(crate) async fn report<R: Runtime>(node: &Node<R>, backup: BackupRecord) -> 
 
 /// Takes a restore point, and returns a stream of everything that the cluster held at that point.
 pub(crate) async fn back_up<R: Runtime>(node: &Node<R>) -> Result<BackupParts, Error> {
+    // The feature level must have backups, and at older levels no split may be under way.
     check(node)?;
 
-    // Every node that will take a checkpoint prepares for it first, while the cluster still accepts writes.
+    // Every node that will take a checkpoint flushes its store first, while the cluster still accepts writes, so that
+    // the checkpoint is fast. `is_here` says that this node has a readable replica of the group.
     remote_checkpoints::prepare(node).await?;
     for group in (0..node.group_count()).filter(|group| !is_here(node, *group)) {
         call_checkpoint(
@@ -181,10 +183,12 @@ fn check<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes one attempt to take checkpoints of all groups behind the write barrier.
+/// Makes one attempt to take checkpoints of all groups behind the write barrier, which keeps their leaders from
+/// proposing. The point records for how long writes stood still.
 async fn try_checkpoints<R: Runtime>(
     node: &Node<R>,
 ) -> Result<(Checkpoints<R>, BackupPoint), Error> {
+    // Behind their barriers, the other groups would wait for one that has no leader.
     write_barrier::await_leaders(node).await?;
 
     let begun = R::Instant::now();
@@ -199,6 +203,7 @@ async fn try_checkpoints<R: Runtime>(
     let paused = R::Instant::now() - begun;
     let (checkpoints, point) = checkpointed?;
     lifted?;
+    // A split may have begun meanwhile, which rules out a backup at older feature levels.
     check(node)?;
 
     let stood_still_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
@@ -213,6 +218,7 @@ async fn try_checkpoints<R: Runtime>(
 
 /// Takes a restore point without its rows: only the log position of each group.
 pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPoint, Error> {
+    // The feature level must have backups, and at older levels no split may be under way.
     check(node)?;
 
     let begun = R::Instant::now();

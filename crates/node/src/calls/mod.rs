@@ -181,7 +181,8 @@ pub(crate) fn is_read(call: &call::Call) -> bool {
 /// knows.
 fn lead<R: Runtime, C: LeaderCall>(node: Node<R>, attempt: Attempt, call: C) -> ResponseFuture {
     Box::pin(async move {
-        // The task that reads the connection polls each call once. These need no order, so their work is left to their own tasks.
+        // The task that reads the connection polls each call once. These calls need no order, so this yields at once
+        // and leaves the work to the call's own task.
         mainstay_consensus::let_others_run().await;
 
         if !node.state().leads(attempt.group) {
