@@ -124,6 +124,7 @@ async fn authenticate(
     if expected_token.is_none() {
         set_csrf_cookie(ui, response.headers_mut(), &csrf_token);
     }
+    // A request with a session cookie extends that session's idle timeout.
     if let (Some(user), Some(auth)) = (user.filter(|user| user.logged_in), ui.api.auth()) {
         sessions::renew(auth, response.headers_mut(), &host, &user.session);
     }

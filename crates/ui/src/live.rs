@@ -60,6 +60,7 @@ where
     let (sender, receiver) = mpsc::channel::<()>(1);
     let mut last = u64::from_str_radix(&seen.seen, 16).ok();
 
+    // The task outlives the request. With `inherit`, its polls are still made on behalf of the same user.
     tokio::spawn(user::inherit(async move {
         let deadline = tokio::time::Instant::now() + STREAM_LIFETIME;
         while tokio::time::Instant::now() < deadline && !user::is_session_over() {

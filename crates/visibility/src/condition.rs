@@ -83,7 +83,8 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// Tests a row; `None` is SQL's unknown.
+    /// Tests a row; `None` is SQL's unknown. `comparable` reads a value as `read` does, except that an open run's close
+    /// time is the end of time instead of null.
     pub fn test(&self, row: &VisibilityRecord) -> Option<bool> {
         match self {
             Self::Compare {

@@ -299,6 +299,7 @@ impl<'a> Parser<'a> {
     /// Parses `NOT …`, or a condition with any number of `IS …` after it.
     fn negation(&mut self) -> ParseResult<Ast> {
         if self.is(Kind::Word("not")) {
+            // `enter` consumes the NOT, and counts a level of nesting against the limit until `leave`.
             self.enter()?;
             let inner = self.negation()?;
             self.leave();
@@ -503,6 +504,7 @@ impl<'a> Parser<'a> {
             Kind::Sign("(") => self.parenthesis(),
             Kind::Sign("+" | "-" | "~" | "!") | Kind::Word("binary" | "_binary") => self.unary(),
             Kind::Word("interval") => {
+                // `enter` consumes the keyword, and counts a level of nesting against the limit until `leave`.
                 self.enter()?;
                 self.value()?;
                 self.name()?;
@@ -575,6 +577,7 @@ impl<'a> Parser<'a> {
     /// Parses `CASE … END`, of which only the text is kept.
     fn case(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
+        // `enter` consumes the CASE, and counts a level of nesting against the limit until `leave`.
         self.enter()?;
         if !self.is(Kind::Word("when")) {
             self.expression()?;

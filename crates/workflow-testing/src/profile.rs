@@ -57,6 +57,7 @@ pub fn of(run: &Observation, mask: Mask, unreplayed: &BTreeSet<String>) -> Profi
         // The key with 1 exists if a second server had a workflow of this name, whose code may be different.
         let is_ambiguous = run.workflows.contains_key(&(name.clone(), 1));
         let is_spared = unreplayed.contains(&workflow.workflow_type);
+        // A history with encrypted payloads is not readable, since the test may make a new key in each process.
         if !is_ambiguous && !is_spared && is_readable(workflow) {
             histories.insert(name.clone(), workflow.file.clone());
         }

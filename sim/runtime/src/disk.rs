@@ -401,6 +401,7 @@ impl Access {
         &self,
         operation: impl FnOnce() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
+        // This fails if the process is dead, or an injected I/O error is due.
         self.check()?;
 
         let sprung = {

@@ -75,6 +75,7 @@ pub async fn export(
 
     // The first page is read before anything is sent, so that an invalid filter gets an error page.
     let first_page = fetch_page(Bytes::new()).await?;
+    // The task outlives the request. With `inherit`, it still fetches the pages on behalf of the same user.
     let (sender, receiver) = mpsc::channel(2);
     tokio::spawn(user::inherit(send_pages(
         first_page, fetch_page, format, ROWS_MAX, sender,

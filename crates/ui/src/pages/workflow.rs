@@ -300,7 +300,8 @@ fn timeline(
         .clone()
         .unwrap_or_default();
 
-    // The timeline ends with the page's latest event if later pages follow, and otherwise when the run closed, or now.
+    // With the oldest events first, the timeline ends with the page's latest event if later pages follow. In all other
+    // cases it ends when the run closed, or now.
     let latest_event = if is_newest_first {
         history.events.first()
     } else {

@@ -238,7 +238,8 @@ pub async fn page(
         return Ok(Redirect::to(&address).into_response());
     }
 
-    // The timeout of the counts already runs while the rows are fetched.
+    // The timeout starts here, but counting begins only after the rows are fetched. If it is late, the page is sent
+    // without the counts, and its script fetches them.
     let counting = tokio::time::timeout(COUNTS_TIMEOUT, counts_of(&ui, &namespace, &params.query));
     let rows = list(&ui, &namespace, &params, PAGE_SIZE).await;
     let counts = counting.await;

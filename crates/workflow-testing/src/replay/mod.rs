@@ -337,7 +337,8 @@ fn took_other_branch(
         || differ(&flags.core_used_flags, &recorded.core_used_flags)
 }
 
-/// Compares the commands of a run's last task with the events that it had written.
+/// Compares the commands of a run's last task with the events that it had written. If their types fit and the run
+/// completed, the results are compared too, unless the recorded one is neither JSON nor null, as when it is encrypted.
 fn compare(history: &History, task: CompletedTask, commands: &[Command]) -> Verdict {
     let recorded: Vec<EventType> = (task.completed + 1..=task.last)
         .map(|id| history.kind(id))

@@ -258,6 +258,7 @@ impl StandIn {
             Arc::clone(&polled.permits)
         };
 
+        // There is one permit for each waiting probe. This poll takes a probe, so its permit is not given back.
         let Ok(Ok(permit)) = timeout(wait, permits.acquire()).await else {
             return PollWorkflowTaskQueueResponse::default();
         };

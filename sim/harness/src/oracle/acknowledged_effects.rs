@@ -60,7 +60,8 @@ fn check_runs_exist(promises: &Promises, runs: &[Run]) {
     }
 }
 
-/// The events that workers have seen are a prefix of the final history, byte for byte.
+/// The events that workers have seen are a prefix of the final history, byte for byte. `as_shown` clears the fields
+/// that may rightly change when an event is written, such as its task id.
 fn check_history_is_stable(promises: &Promises, run: &Run) {
     let run_id = &run.execution.run_id;
     let seen = promises

@@ -53,6 +53,7 @@ pub fn begin(machines: Vec<NodeId>) {
                 return;
             };
 
+            // Applying entries and messages costs simulated time, which is charged to the task that reports the fact.
             delays::charge_apply(node, &fact);
             for listener in &mut facts.listeners {
                 listener(node, fact);

@@ -264,8 +264,9 @@ impl<'a> Walk<'a> {
                     self.task == Some((fields.scheduled_event_id, None)),
                     "no such task waits",
                 )?;
-                // What a worker held when the workflow was paused may be written later.
+                // A reset starts a task only to fail it at once, and marks that with this request id.
                 let by_reset = fields.request_id == NO_REQUEST;
+                // What a worker held when the workflow was paused may be written later.
                 expect(
                     by_reset || self.paused.is_none_or(|since| self.event_time <= since),
                     "the workflow is paused",

@@ -138,6 +138,7 @@ fn check_cancel_requests(runs: &[Run]) {
             else {
                 continue;
             };
+            // A parent's close policy also requests a cancellation, but without an initiated event. That is skipped.
             let Some(source) = attributes
                 .external_workflow_execution
                 .as_ref()
@@ -151,8 +152,6 @@ fn check_cancel_requests(runs: &[Run]) {
                 attributes.external_initiated_event_id,
             );
 
-            // A parent's close policy also requests a cancellation, but without an initiated event. That was skipped
-            // above.
             must(initiated.contains(&source), || {
                 format!("{:?} is cancelled by {source:?}, unasked", run.execution)
             });

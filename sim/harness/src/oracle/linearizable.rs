@@ -127,6 +127,8 @@ impl<'a> Search<'a> {
         let mut best = Placed::new();
 
         while let Some((mut placed, state)) = stack.pop() {
+            // Operations that change nothing need no branching. Each is placed as soon as it may come next and its
+            // answer is right.
             self.place_reads(&mut placed, state);
             let is_complete = self
                 .entries
@@ -274,6 +276,7 @@ impl<'a> Search<'a> {
                     || self.follows(state, run_id, |run| self.is_reset_by(run, entry))
             }
             (Call::Reset, Outcome::NotFound) => state.current.is_none(),
+            // A retry may report the success of an earlier try, even if the run has closed since.
             (Call::Signal { .. }, Outcome::Done) => state.open || self.tried_before(entry),
             // A run that is over needs no cancelling.
             (Call::Cancel, Outcome::Done) => state.current.is_some(),

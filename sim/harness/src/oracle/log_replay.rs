@@ -65,6 +65,7 @@ pub async fn check(nodes: &[&SimNode], groups: u32) {
         };
 
         sometimes!("replay: whole log applied again");
+        // `unobserved` keeps the oracle's use of production code from counting as coverage or hitting a breakpoint.
         let replayed = marks::unobserved(|| replay(&node.disk, group, &mut tried));
         ensure(replayed.is_ok(), Invariant::StateFollowsLog, || {
             format!("group {group}: {replayed:?}")
@@ -189,6 +190,7 @@ fn replay(disk: &Disk, group: u32, tried: &mut BTreeSet<Case>) -> Result<(), Sto
         }
     }
 
+    // An empty batch records the final position, even if no entry had a command.
     apply(state, &[])?;
     repairs::ensure_same(
         Invariant::StateFollowsLog,

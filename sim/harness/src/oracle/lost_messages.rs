@@ -11,8 +11,8 @@ use mainstay_sim_runtime::marks;
 use super::{contracts, replicas_agree, slots, state_follows_history};
 use crate::violation::{Invariant, ensure};
 
-/// Searches the newest replica of each shard. Together those are consistent, as a restored backup is. Returns none if a
-/// shard has no such replica at the moment, or a split is under way.
+/// Searches the newest replica of each shard. Together those are consistent, as a restored backup is. Returns `None` if
+/// a group has no such replica at the moment, a split is under way, or the search fails.
 pub(crate) fn search(nodes: &[SimNode], first_shards: u32) -> Option<Vec<LostMessage>> {
     let nodes: Vec<&SimNode> = nodes.iter().filter(|node| node.is_up()).collect();
     let placement = slots::table(&newest_holder(METADATA_GROUP, &nodes)?.disk, first_shards);
@@ -32,6 +32,7 @@ pub(crate) fn search(nodes: &[SimNode], first_shards: u32) -> Option<Vec<LostMes
         are_consistent: true,
     };
     let mut losses = Vec::new();
+    // `unobserved` keeps the oracle's use of production code from counting as coverage or hitting a breakpoint.
     marks::unobserved(|| find_lost_messages(&replicas, &mut |_| (), &mut |lost| losses.push(lost)))
         .ok()?;
     Some(losses)

@@ -136,6 +136,7 @@ fn mistakes(
     gauges: &[(String, u64)],
     backlogs: &BTreeMap<String, u64>,
 ) -> Vec<String> {
+    // The laws are equations and inequalities that must hold between metrics.
     let mut findings = broken_laws(scrape);
     let mut expect = |selector: &str, expected: &str, holds: &dyn Fn(f64) -> bool| {
         let got = scrape.get(selector);

@@ -157,6 +157,7 @@ async fn check_run(
         }
         _ => false,
     };
+    // Operations of the kind `Shares` all attach to one workflow id, which may therefore start more than once.
     let is_only = !is_first
         || behaviour == Behaviour::Shares
         || first_runs.insert(execution.workflow_id.clone());

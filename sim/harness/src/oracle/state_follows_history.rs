@@ -136,8 +136,9 @@ pub(super) fn check_shard(group: u32, shard: &Shard, when: &str) -> Option<MemSt
         .ok()
         .filter(|serving| !serving.is_splitting())?;
 
-    // Problems are excused if another shard may have the missing message, or if the simulator has made it get lost.
     let (store, mut problems) = load(shard);
+
+    // Problems are excused if another shard may have the missing message, or if the simulator has made it get lost.
     let planted = problems_of_planted_losses(&store);
     problems.extend(
         rebuild::check_all(&store)

@@ -88,6 +88,7 @@ pub fn check(ledger: &Ledger, runs: &[Run]) {
         });
     }
 
+    // An update that was aborted because a workflow task failed needs such a failure in a history.
     check_aborted(ledger, runs);
 }
 

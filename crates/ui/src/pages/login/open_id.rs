@@ -63,6 +63,7 @@ pub async fn begin_login(
     Query(fields): Query<Fields>,
 ) -> Result<Response, Problem> {
     let auth = auth(&ui)?;
+    // This is the page to return to after the login. Only our own pages are allowed, to prevent an open redirect.
     let to = destination(&ui, &fields.to);
     let request = provider(auth)?
         .begin_login(&redirect_uri(&ui, auth, &host), to, now())
@@ -111,6 +112,7 @@ pub async fn finish_login(
         ));
     }
 
+    // `report` logs why a login failed, and keeps that reason from the user, since it may name internal hosts.
     let finished = provider(auth)?
         .finish_login(
             &pending,

@@ -56,6 +56,7 @@ impl Surviving {
         let shard = Shard::new(group, state).discarding(discarded.collect());
 
         if let Some((_, position)) = entries.last() {
+            // `unobserved` keeps this use of production code from counting as coverage or hitting a breakpoint.
             marks::unobserved(|| shard.apply(&commands, position.clone()))
                 .expect("a surviving log can be applied");
         }

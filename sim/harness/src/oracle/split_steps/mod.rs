@@ -150,6 +150,7 @@ impl Committed {
             return Ok(Checked::Steps);
         }
 
+        // Nothing is checked if the replica is installing a snapshot, or its rows do not have this entry.
         let Some(shard) = replica_at(disk, group, index) else {
             return Ok(Checked::Steps);
         };

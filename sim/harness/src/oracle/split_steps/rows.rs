@@ -162,6 +162,8 @@ pub(super) fn check_copy(
         return Err(difference(&first.contents.owned, &copy.owned));
     }
 
+    // A replica may apply later entries together with the freeze, and the copy need not have what those wrote. So the
+    // remaining checks use the snapshot at the lowest index.
     let Some(source) = earliest(frozen) else {
         return Ok(());
     };
