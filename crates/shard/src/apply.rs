@@ -305,6 +305,7 @@ impl Shard {
                 Bytes::copy_from_slice(&now_ns.to_be_bytes()),
             );
             overlay.put(self.keys.applied(), mark_after(applied.len()));
+            // If a split is under way, this write also notes the changed keys for its copy, and updates its digest.
             self.write_tracked(overlay.into_batch())?;
             return Ok(applied);
         }
@@ -417,6 +418,7 @@ impl Shard {
                 effects: Vec::new(),
             });
         }
+        // Now and then this deletes remembered replies that have expired.
         outcomes::forget(&mut pass.overlay, log_index, now_ns)?;
 
         let mut command = entry.command.unwrap_or_default();
@@ -440,6 +442,7 @@ impl Shard {
             });
         };
 
+        // Commands are counted by range of slots, as an estimate of load for decisions about splits.
         self.commands.add(&command);
         let mut effects = Vec::new();
 
@@ -627,6 +630,7 @@ fn apply_in_engine(
             check_size(&change)?;
         }
         index::write(overlay, &change)?;
+        // A queue that no longer has a concurrency limit loses its lowest valid permit, which voids all its permits.
         if let Change::PutNamespace(namespace) = &change
             && context.version >= features::LOWEST_PERMITS_END_WITH_LIMITS
         {

@@ -141,6 +141,7 @@ impl Shard {
         slots: (u32, u32),
         position: &[u8],
     ) -> Result<Differences, StorageError> {
+        // Wait for a write that is under way. If it began before changes were tracked, old values would stay.
         self.await_write();
 
         let slots = Slots::of(slots.0, slots.1)?;
@@ -220,6 +221,7 @@ impl Shard {
         slots: (u32, u32),
         keys: &mut BTreeSet<Vec<u8>>,
     ) -> Result<Vec<ImportedRow>, StorageError> {
+        // A batch's keys are tracked before it is written, so wait for that write, or old values would be copied.
         self.await_write();
 
         let slots = Slots::of(slots.0, slots.1)?;
@@ -418,6 +420,7 @@ pub(crate) fn drop_some(
     left.dropped = next_key.is_none();
     left.position = next_key.unwrap_or_default().into();
 
+    // `unlist` removes a list's row together with its index entries and its share of the counters.
     for key in keys_to_delete {
         if key.get(number.len()) == Some(&keys::LIST) {
             unlist(overlay, &key)?;

@@ -562,6 +562,7 @@ impl<'a> Cluster<'a> {
         };
 
         let is_in_namespace = work.namespace == self.name_of(namespace_id);
+        // Missing work counts as lost only if the handler's surviving log may end before the operation started.
         Ok(is_in_namespace && is_missing && self.may_be_after_end(&handler, started_ns)?)
     }
 
@@ -573,6 +574,7 @@ impl<'a> Cluster<'a> {
         registered_ns: i64,
     ) -> Result<bool, StorageError> {
         let caller = self.home(&operation.namespace_id, &operation.entity_id)?;
+        // If the caller's surviving log ends well after the registration, it cannot have lost the operation.
         if !self.may_be_after_end(&caller, registered_ns)? {
             return Ok(false);
         }

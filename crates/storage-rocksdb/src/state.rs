@@ -310,6 +310,7 @@ impl StateStore for RocksState {
 
         let mut options = WriteOptions::default();
         options.disable_wal(true);
+        // If the write reports corruption, `record_damage` notes that in a file in the state's directory.
         self.record_damage(self.db.write_opt(ops, &options).map_err(storage_error))
     }
 

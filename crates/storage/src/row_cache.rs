@@ -224,6 +224,7 @@ impl RowCache {
                     locked.insert((at, lock(&self.parts[at])))
                 }
             };
+            // Count the write as in flight in this part, which keeps `get` from caching what it reads meanwhile.
             pending.register(at, part);
             part.forget(key);
 

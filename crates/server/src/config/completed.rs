@@ -73,6 +73,7 @@ pub fn complete(
         insecure: Vec::new(),
         notes: Vec::new(),
     };
+    // This first parse ignores errors, since required flags may still come from the file or the variables.
     let matches = lenient(cli, arguments);
     let Some((which, flags)) = matches.as_ref().and_then(start) else {
         return Ok(config);

@@ -120,6 +120,7 @@ pub fn look(
             places: String::new(),
         }),
     };
+    // `located` adds where the file or a variable has set the flags that the error names.
     let settings = settings.map_err(|error| completed.located(error));
 
     Ok(Inspection {

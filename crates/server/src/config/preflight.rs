@@ -52,6 +52,7 @@ pub fn run(cli: &Command, flags: &[OsString]) -> Result<(), ConfigError> {
         })?;
     }
 
+    // This fails only for a privileged port that this user may not bind. A port that is in use passes.
     check_ports(&settings)?;
 
     if let Some(path) = &settings.data {

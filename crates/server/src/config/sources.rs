@@ -116,6 +116,8 @@ impl SettingsSource for Sources {
         tracing::info!(component = "settings", "{}", all.replace('"', "'"));
     }
 
+    /// Reloads the configuration file if it has changed, or if `is_requested` (SIGHUP). Passes the new settings to
+    /// `take_over`, and logs each difference. Returns whether the file has changed or differs from the settings in use.
     fn again(
         &mut self,
         is_requested: bool,

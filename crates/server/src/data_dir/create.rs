@@ -71,6 +71,7 @@ pub fn make<E: From<DataDirError> + Into<Cause>>(
         remove_stores(path);
     }
 
+    // Size the caches of the stores that `fill` opens for this process's memory budget.
     data_dir::resources::size_stores();
     // A single-node server has no name, and is always node 1.
     let node_id = if shape.name.is_empty() {
@@ -79,9 +80,9 @@ pub fn make<E: From<DataDirError> + Into<Cause>>(
         new_node_id()
     };
 
-    // The identity is written last: it is what makes the directory usable.
     let write_failed =
         |error| FillError::Failed(E::from(data_dir::cannot("write to", path, error)));
+    // The marker of a running restore is written first, and the identity last: it is what makes the directory usable.
     let result = fs::write(path.join(MARK), "")
         .map_err(write_failed)
         .and_then(|()| fill(node_id, &path.join("log"), &path.join("state")))

@@ -141,6 +141,7 @@ impl DataDirectory {
                 new.clone()
             }
         };
+        // This refuses a directory that belongs to another node, or has a file that forbids its node to start again.
         may_run(path, &identity, new)?;
 
         for store in ["log", "state"] {

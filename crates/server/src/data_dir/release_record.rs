@@ -70,6 +70,7 @@ impl ReleaseFile {
             held: AtomicBool::new(value("held") == Some("yes")),
             inherited: AtomicBool::new(!is_unbroken || value("inherited") == Some("yes")),
         };
+        // This writes the file. A failure is only logged.
         file.remember();
         file
     }

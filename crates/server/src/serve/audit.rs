@@ -120,9 +120,8 @@ impl AuditLog {
             shared: shared.clone(),
         };
         let thread = mainstay_runtime_tokio::spawn_supervised_thread("audit log", move || {
-            // The writer signals on this channel that it has ended, so that closing the log can wait for the last
-            // lines.
             writer.run();
+            // This signals that the writer has ended, so that closing the log can wait for the last lines.
             let _ = close.send(());
         });
         thread.map_err(AuditError::Thread)?;
@@ -137,8 +136,8 @@ impl AuditLog {
 }
 
 impl AuditSink for AuditLog {
-    /// Queues an event for the writer's thread without blocking. If the queue has no room, the event is counted as
-    /// lost.
+    /// Queues an event for the writer's thread without blocking, unless the audit level leaves it out. If the queue has
+    /// no room, the event is counted as lost.
     fn record(&self, event: &AuditEvent<'_>) {
         if !self.level.takes(event) {
             return;
@@ -220,7 +219,8 @@ impl Writer {
         }
     }
 
-    /// Drains the queue, waiting briefly if it is empty. Returns whether it is still open.
+    /// Moves entries from the queue to the output's buffer, until the queue is empty or the buffer is full. It waits
+    /// briefly for the first entry. Returns whether the queue is still open.
     fn receive(&mut self) -> bool {
         let mut next = match self.entries.recv_timeout(TICK) {
             Ok(entry) => Some(entry),

@@ -224,6 +224,7 @@ pub struct CertificateReloader {
 impl CertificateReloader {
     /// Logs the warnings now, and registers the certificates for reload.
     pub fn start(self, reload: &Reload) {
+        // `inspect` collects the current warnings, such as of expiry, and publishes them to the node.
         let mut logged = self.inspect();
         let mut logged_at = <TokioRuntime as AsyncRuntime>::Instant::now();
         log_remarks(&logged);
@@ -234,6 +235,7 @@ impl CertificateReloader {
         reload.add("certificates", move || {
             let refreshed = refresh(&self.ports);
 
+            // Warnings are logged again when they change, and at intervals as a reminder.
             let current = self.inspect();
             if current != logged || logged_at.elapsed() > LOG_INTERVAL {
                 log_remarks(&current);

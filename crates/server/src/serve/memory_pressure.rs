@@ -63,6 +63,7 @@ fn follow_budget(configured: Option<u64>, resources: &Resources) {
 
         // A process that nothing limits keeps its freed memory.
         if limit.is_some() {
+            // For this interval, watch the resident size and return freed memory whenever that is due.
             pressure.relieve_for(READ_LIMIT_INTERVAL);
         } else {
             thread::sleep(READ_LIMIT_INTERVAL);

@@ -108,6 +108,7 @@ impl Reload {
 
     /// Applies the initial settings, logs their warnings, and spawns the task that checks for changes.
     pub fn start(&self, settings: &Settings) -> Result<(), DynamicConfigError> {
+        // `tune` applies the settings that can change while the server runs.
         self.tune(settings)?;
         if let Some(path) = &settings.dynamic_file {
             self.read_dynamic_file(path, true)?;
@@ -190,6 +191,7 @@ impl Reload {
     fn check_all(&self, is_requested: bool) {
         let mut inner = self.inner();
 
+        // `again` reloads the configuration file, and calls this to apply the settings that need no restart.
         let take_over = |settings: &Settings| {
             telemetry::change(&settings.log);
             log_outcome(

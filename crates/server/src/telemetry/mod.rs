@@ -242,6 +242,7 @@ fn filter(settings: &LogSettings) -> Targets {
         filter = filter.with_target(RAFT_CALLS, LevelFilter::OFF);
     }
 
+    // Spans with the target `TRACE` are only exported as traces, and never logged.
     filter
         .with_targets(&settings.targets)
         .with_target(TRACE, LevelFilter::OFF)

@@ -50,7 +50,8 @@ pub struct OtlpSettings {
 }
 
 impl OtlpSettings {
-    /// Reads the flag and the standard variables. Returns `None` if neither names a collector.
+    /// Reads the flag and the standard variables. Returns `None` if neither names a valid collector, or if
+    /// `OTEL_SDK_DISABLED` is true.
     ///
     /// Operators often give the same variables to all containers, so an invalid one is only added to `warnings`. An
     /// invalid flag is an error. Empty variables count as absent, as OpenTelemetry specifies.

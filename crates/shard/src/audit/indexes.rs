@@ -272,6 +272,7 @@ fn check_lists(auditor: &mut Auditor<'_>) {
         .store()
         .scan(&prefix, &after(&prefix), &mut |key, value| {
             auditor.count_row();
+            // A failed scan of entities tells only the slot, so a damaged workflow is named from its list row.
             record_if_damaged(auditor, || {
                 Some(listed::entity_of(&decode("a list row", value).ok()?))
             });

@@ -282,6 +282,7 @@ impl RunAudit {
                 self.record = Some(record.clone());
                 self.check_run(shard, &record)?;
                 if self.is_open() {
+                    // Its namespace must exist, and it must be the current run of its workflow id.
                     self.check_reachable(shard)?;
                 }
             }

@@ -15,6 +15,8 @@ const WHAT: &str = "the place of the archive";
 
 /// Writes the archive's record. An empty address removes it, and a `begun_ns` of 0 begins a new archive. Any other record
 /// changes the archive that began at that time, and does nothing if that one was stopped or replaced meanwhile.
+///
+/// The archive is the cluster's continuous backup. There are effects only if the record begins a lease on it.
 pub(crate) fn put(
     overlay: &mut Overlay<'_>,
     record: &ArchiveRecord,

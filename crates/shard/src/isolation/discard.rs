@@ -120,6 +120,7 @@ impl Shard {
         entry: Entry,
         reason: Option<&String>,
     ) -> Result<EntryOutcome, StorageError> {
+        // Entries up to `inherited_through` were written by another release. One that fails here stops the replica.
         if let Some(reason) = reason.filter(|_| index <= self.inherited_through) {
             return Err(StorageError::TooNew(format!(
                 "entry {index} of the log fails in this release ({reason:?}), and the release that ran here before may have acknowledged \

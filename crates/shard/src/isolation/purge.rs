@@ -36,7 +36,7 @@ pub fn takes_force(command: &Command) -> bool {
 
 /// Does the shard's part of a termination or deletion with `force`, which is how such a command is retried after it has
 /// failed to apply. The engine then does not read the entity's pending items, so they are removed here. Returns false
-/// if the command's target had no rows.
+/// if the target of a deletion had no rows. A termination always returns true.
 ///
 /// Below the feature level `NARROW_FORCE` this may remove more than the command names.
 pub(super) fn by_force(

@@ -254,6 +254,7 @@ pub(crate) fn finish(
     }
 
     let resumes = matches!(command.op, Some(Op::ResumeWorkflow(_)));
+    // `takes_force` holds for the commands that terminate or delete their entity, whether or not `force` is set.
     if !resumes && !purge::takes_force(command) {
         return Ok(Ok(()));
     }

@@ -276,6 +276,7 @@ impl<'a> Search<'a> {
         if !begins_entity || !self.serves(home.group as u32, home.slot()) {
             return Ok(());
         }
+        // A namespace that is missing, deleted or held for a migration is skipped, since its entities need not agree.
         let Some(namespace) = NamespaceFacts::of(&home)? else {
             return Ok(());
         };

@@ -95,6 +95,7 @@ impl Search<'_> {
                 text: waits_for("no longer exists"),
                 remedy: schedule_remedy(Kind::ForgetAction),
             }),
+            // A reset to another chain has terminated the workflow. That sends no message, so none was lost.
             ChainState::Superseded => Ok(()),
         }
     }
