@@ -300,6 +300,7 @@ async fn open<R: Runtime>(
         .set_promotion_unchecked(config.awaits_promotion_check);
     row_cache.set_limit(generation_bytes(caches, group_count as usize));
     state.dispatch.limits = config.limits.clone();
+    // A queue's new owner is to hold some tasks back until all shards have offered theirs, to keep their order.
     state.dispatch.order_takeovers(Arc::clone(&config.level));
     let state = Arc::new(state);
     state.command_limiter.limit_memory(config.resources.memory);

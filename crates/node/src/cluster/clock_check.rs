@@ -118,7 +118,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             }
 
             // Until a majority has agreed, the clock may have been held back by one that is behind. So it jumps to
-            // the result until then, and only approaches it afterwards.
+            // the result until then, and only approaches it afterwards. Matching is told the size of the jump, which
+            // must not refill the token buckets of rate limits.
             node.state()
                 .dispatch
                 .clock_stepped(node.0.clock.set_cluster_time(time, !was_agreed));
@@ -227,6 +228,7 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
                 // Rules 3 and 4, once no node is left to ask: of the clocks that are not far behind the logs, take the
                 // lower median.
                 if non_voters.is_empty() {
+                    // In a new cluster the logs have no time yet, and the result is `None`.
                     let log_ns = catch_up_with_logs(node)?;
                     clocks.retain(|clock| log_ns.saturating_sub(*clock) <= AHEAD_MAX_NS);
                     sometimes!(clocks.len() > 1, "clock: the earlier of two clocks decides");

@@ -116,7 +116,8 @@ impl JoinConfig {
             persist,
         );
 
-        // Both handlers are registered before the first call can arrive.
+        // Until its groups are open, the node tells the others' watchdogs that it is withdrawn: it can lead nothing.
+        // This handler and that of greetings are registered before the first call can arrive.
         watchdog::report_starting(&peers);
         peers.serve(listener);
 
@@ -139,6 +140,7 @@ impl JoinConfig {
             }
         };
 
+        // Give the peer connections the founders' names and addresses, and the addresses that greetings have listed.
         introduce(&peers, &with_address_of(&member, founding.clone()).members);
         forming.introduce_others();
 

@@ -382,6 +382,7 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
             continue;
         }
 
+        // A node is spared from leading while its disk is full, and for a while afterwards.
         let has_full_disk = node
             .0
             .full_disks
@@ -405,6 +406,7 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
             continue;
         }
 
+        // The archive (the continuous backup) may call for a certain node to lead the metadata group.
         let archiver = choose_archiver(&node, &cluster).await;
         if let Some(transfer) = next_transfer(&node, &cluster, archiver)
             && let Ok(group) = node.group(transfer.group)
@@ -443,6 +445,8 @@ fn next_transfer<R: Runtime>(
             continue;
         }
 
+        // The leader is the one that the archive needs, else the one in the plan that spreads the shards' leaders, else
+        // the one that follows from the group's number.
         let candidates = leader_candidates(node, cluster, group);
         let planned = node
             .state()
@@ -559,6 +563,7 @@ async fn hand_over_to<R: Runtime>(node: &Node<R>, successors: impl Fn(u32) -> Ve
             .filter(|id| *id != node.id() && voters.contains(id))
             .filter(|id| !findings.is_unfit_to_lead(*id, number))
             .collect();
+        // The first choice depends on the group's number, which spreads the groups over the successors.
         let Some(preferred) = leader_of_able(number, candidates.iter()).copied() else {
             continue;
         };

@@ -417,6 +417,8 @@ impl PlannerInput<'_> {
     /// If one of a shard's nodes is gone for good or being removed: the decision that replaces it, or that drops it if
     /// no member can take its place. A shard's only node is never dropped.
     fn replace(&self, current: &ShardReplicas) -> Option<ShardReplicas> {
+        // The new shard of a split follows the decisions about its source. At older feature levels the source is not
+        // changed during the split either.
         if is_pinned_by_split(self.placement, self.level, current.group) {
             return None;
         }

@@ -344,6 +344,7 @@ async fn record_lost_founders<R: Runtime>(node: &Node<R>, cluster: &ClusterRecor
             alive: false,
             ..founder.clone()
         };
+        // A founder counts as replaced if it has lost its disk and come back under another id.
         if !is_replaced(cluster, &dead_founder) {
             continue;
         }

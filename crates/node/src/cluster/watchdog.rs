@@ -430,6 +430,7 @@ impl<R: Runtime> Watchdog<R> {
         };
 
         findings.leaderless = self.leaderless(node, exchange);
+        // Matching withholds the tasks of lost shards, which cannot start until nodes come back.
         let lost_shards = lost_shards(node, exchange);
         node.state()
             .dispatch
@@ -777,6 +778,7 @@ impl Symptoms {
         let is_nearer = |other: &Vitals| {
             other.nearest_us > 0 && 2 * Duration::from_micros(other.nearest_us) < nearest
         };
+        // This node is dispensable if each of its groups has a majority of other voters that are nearer.
         nearest > limit && self.is_dispensable(others, &voter_sets(), &is_nearer)
     }
 

@@ -593,6 +593,7 @@ pub(crate) fn describe_here<R: Runtime>(
         shard.read(|store| mainstay_engine::describe(store, entity, run_id, &tasks, node.now()));
     let mut described = described.map_err(unreadable)??;
 
+    // Only the leader's memory says which outbound calls wait behind an open circuit breaker.
     let is_blocked = |name: &str| {
         node.state()
             .nexus

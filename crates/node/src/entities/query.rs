@@ -282,6 +282,7 @@ async fn ask_directly<R: Runtime>(
             return receive_answer(node, events, deadline).await;
         }
         sometimes!("query: sticky worker did not take it");
+        // This proposes to reset the run's sticky queue, so that later tasks go to the normal one.
         forget_sticky(node, pending).await;
     }
 

@@ -165,6 +165,7 @@ pub(crate) fn follow_update<R: Runtime>(
         // stand-in is kept in memory, through which the caller learns of one.
         let is_undecided = row.accepted_event_id == 0 && record.close_ns == 0;
         if is_undecided {
+            // This is when the task started that showed the update to a worker, or 0 if the next task will.
             let Some(sent_ns) = brought_with(&record) else {
                 return Ok(None);
             };
@@ -270,11 +271,13 @@ fn find_or_admit<R: Runtime>(
         let group = node.route(entity);
         let record = history::read_record(node, group, entity, run)?;
         check_open(&record)?;
+        // An update is new work, so it is refused where a command would be, as while the disk is full.
         command_gate::admit_kind(node, CommandKind::Work, || group)?;
         let update = counted(node, &entity.namespace_id, request)?;
         updates.admit(group, entity, run, &record, update)?
     };
 
+    // Settling offers a speculative workflow task if the run has no task to carry the update.
     speculative_tasks::settle(node, entity, run)?;
     Ok(AwaitedUpdate {
         entity: entity.clone(),

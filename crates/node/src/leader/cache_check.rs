@@ -214,7 +214,8 @@ async fn check_are_cached<R: Runtime>(
         return Ok(());
     }
 
-    // A suspect may have been added a moment ago, or deleted since it was read.
+    // A suspect may have been added a moment ago, or deleted since it was read. An entry changes the cache only after
+    // its rows are written, so wait for that.
     await_effects(scan).await?;
     for row in missing_in_cache(scan, suspects)? {
         // The cache may rightly lack a task of a suspended entity, whose tasks wait until it is resumed.
@@ -247,7 +248,8 @@ async fn check_are_stored<R: Runtime>(
         return Ok(());
     }
 
-    // A suspect may have been deleted a moment ago.
+    // A suspect may have been deleted a moment ago. An entry changes the cache only after its rows are written, so wait
+    // for that.
     await_effects(scan).await?;
     match first_in_cache(scan, suspects)? {
         Some(row) => Err(report_mismatch(

@@ -159,6 +159,8 @@ async fn drain<R: Runtime>(
 
 /// Proposes one batch at the destination, and its outcomes at the source. After an error the caller backs off; after
 /// a success it takes the next batch, which has the messages again that were not acknowledged.
+///
+/// The batch also carries *low-water marks*, which tell the destination which messages are acknowledged for good.
 async fn exchange<R: Runtime>(
     node: &Node<R>,
     source: u32,
@@ -231,6 +233,7 @@ async fn exchange<R: Runtime>(
     }
     let reply = reply?;
 
+    // The destination has taken the marks, so they are not sent again.
     with_outbox(node, source, |outbox| {
         outbox.marks_told(destination, &batch.low_water_marks)
     });

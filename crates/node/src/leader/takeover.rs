@@ -81,6 +81,8 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
             && !state.leads()
             && let Err(error) = take_over(&node, group)
         {
+            // This has a damaged replica rebuilt. After any other error it ends the process, unless the replica is
+            // quarantined already.
             groups::cannot_read(&node, group, &error);
         }
 

@@ -360,6 +360,7 @@ fn rows_at<R: Runtime>(
     let scanning_node = node.clone();
     async move {
         let page = cancellation::scan(&node, list.namespace.id.clone(), move |cancellation| {
+            // The page is refused if a replica was replaced during the read, as by a snapshot.
             read_whole_replicas(&scanning_node, &part, || {
                 read_page(&scanning_node, &list, &part, cancellation)
             })
@@ -456,6 +457,7 @@ fn count_at<R: Runtime>(
         let counted = cancellation::scan(&node, list.namespace.id.clone(), move |cancellation| {
             // `true` parses the filter as that of a count.
             let query = list.query(true)?;
+            // The count is refused if a replica was replaced during the read, as by a snapshot.
             read_whole_replicas(&scanning_node, &part, || {
                 let lists = page::lists(&scanning_node, &list.namespace.id, &part)?;
                 crate::lists::count::count(

@@ -126,6 +126,7 @@ async fn read_in_turn<R: Runtime>(
     }
 
     let read = || {
+        // This fails while the call's entity is suspended, since it could not store the result.
         ensure_served(node, call)?;
         node.shard(call.group)?
             .read(|store| outbound::read(store, &call.row))

@@ -66,6 +66,7 @@ pub(crate) async fn dispatch_inbound<R: Runtime>(
     request: Request,
     timeout: Duration,
 ) -> Result<Option<Reply>, Error> {
+    // The request is refused while the cluster or the namespace is held, as after a restore or during a migration.
     command_gate::admit_call(node, namespace)?;
     if node.level().now() < features::NEXUS {
         return Err(Error::Unavailable(

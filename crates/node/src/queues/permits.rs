@@ -49,6 +49,8 @@ async fn keep_count<R: Runtime>(node: Node<R>, tenure: Tenure) {
     let founding = Placement::of(first_shards, &SplitsRecord::default());
     let mut term = 0;
 
+    // Each session begins by forgetting the old count. `recount` changes the queue's ledger of permits, and returns
+    // false once the tenure is over.
     while !node.is_stopped() && dispatch.recount(&tenure, node.now(), Ledger::forget) {
         term += 1;
         let first = Permit {

@@ -146,6 +146,7 @@ fn prolonged_task_of<R: Runtime>(
     let group = node.route(&entity);
 
     response.queries = node.state().queries.attach(&entity, run, history_end);
+    // The entry that started this task may also have accepted updates, which must not be sent again.
     speculative_tasks::forget_accepted(node, &entity, run)?;
     let updates = &node.state().updates;
     response.messages = updates.send(
@@ -280,6 +281,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     }
 
     let group = node.route(&entity);
+    // This refuses a completion above this leader's size limit, which a node with other settings may have let in.
     admit_completion(node, &entity.namespace_id, &request)?;
     // After a restore from a backup, the worker's cache may have events that were lost.
     if node.state().restored.record().is_some() {

@@ -155,6 +155,7 @@ async fn on_single_node<R: Runtime, C: LeaderCall>(
                 }
                 call.clone().run(node, attempt).await
             });
+            // `led` ends a read with `Error::Moved` if this node stops acting as the shard's leader meanwhile.
             let result = if C::READS {
                 led(node, group, work).await
             } else {

@@ -289,6 +289,7 @@ async fn propose_as_leader<R: Runtime>(
         _namespace_turn = Some(turn);
     }
 
+    // Wait for memory and for admission control. `turn` holds both until the command has completed.
     let turn = command_gate::await_turn(node, group, &command, queue_timeout).await?;
     // Add what apply must know of worker versions. If the command pins a workflow to a version, that version's
     // deployment is told after the command has succeeded.
@@ -378,6 +379,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
 
     let term = proposal.term;
     let entry = stamped(node, command, proposal);
+    // The entry is subtracted from the estimate of the room that is left on the disk.
     node.0.disk.proposed(entry.len());
 
     // Only calls that are traced get this span.
@@ -411,6 +413,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
                         consensus.propose_in(term, entry).await,
                         subject,
                     );
+                    // Give the tasks that apply has started to their polls. The other reserved polls wait again.
                     reserved.settle(answer.as_mut().ok());
                     answer
                 };
@@ -419,6 +422,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
         };
 
         if outcome.is_ok() {
+            // The latency of a command that has succeeded feeds the adaptive concurrency limit.
             in_flight.completed();
         }
         measured.end(outcome.as_ref().err());

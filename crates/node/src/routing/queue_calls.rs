@@ -74,6 +74,7 @@ pub(crate) async fn next_match<R: Runtime>(
                 return matched;
             }
         } else {
+            // This guard notes that a poll of the worker is at the owner. Meanwhile its other polls may wait here.
             let mut remote_poll = dispatch.poll_remotely(queue, poller, node.time());
             let reply = poll_at(node, owner, owners.epoch, queue, poller, deadline);
             let moved = another_owner(node, queue, owner);

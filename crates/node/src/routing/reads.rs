@@ -33,7 +33,8 @@ const LAG_MAX: Knob<u64> = Knob::new(
     &[0, 4],
 );
 
-/// Returns when the replica here has everything that was committed before this call.
+/// Returns when the replica here has everything that was committed before this call. Fails if the leader cannot be
+/// asked, or if the replica stays behind for too long.
 pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), Error> {
     if node.is_single_node() {
         return Ok(());
@@ -50,6 +51,7 @@ pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>, group: u32) -> Result<(
     let began = R::Instant::now();
     let committed = committed_at_leader(node, group).await?;
     if await_applied(node, group, committed).await? {
+        // This only informs the simulator.
         tell_read(node, group, began);
         return Ok(());
     }
@@ -151,6 +153,7 @@ pub(crate) async fn is_at_hand<R: Runtime>(node: &Node<R>, group: u32) -> Result
     let is_usable = await_applied(node, group, index).await?
         && groups::ensure_confirmed(node, group, &*node.0.stores.state).is_ok();
     if is_usable {
+        // This only informs the simulator.
         tell_read(node, group, began);
     }
     Ok(is_usable)

@@ -57,6 +57,7 @@ impl Autoscaler {
     /// possible now.
     fn decide(&mut self, seen: &Observation<'_>, now: Duration) -> Option<Change> {
         let mut wanted = split_triggers::all(seen);
+        // Right after a change the load says little, so no work is moved before `settles_at`.
         if let Some(load_move) = load_moves::best(seen)
             && now >= self.settles_at
         {
@@ -81,6 +82,7 @@ impl Autoscaler {
                 seen.scaling.delay / 2
             };
             let is_possible = match change {
+                // No shard is split while admission control sheds load, that is rejects calls, on any node.
                 Change::Split { shard, .. } => {
                     seen.allows_splits()
                         && !seen.is_shedding()

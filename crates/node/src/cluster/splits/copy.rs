@@ -93,6 +93,7 @@ pub(super) async fn move_slots<R: Runtime>(
         last_rows,
     } = copied?;
 
+    // The commit rules an abort out. Only then may the target serve the slots.
     sometimes!("split: about to commit");
     abort::commit(node, split, digest).await?;
     session.hand_over().await?;
@@ -124,6 +125,7 @@ async fn copy_and_verify<R: Runtime>(
 ) -> Result<VerifiedCopy<R>, Error> {
     // Until the replicas agree on each entry that failed here, the rows here may lack one that another has applied.
     session.await_verdicts().await?;
+    // From here on the target refuses the imports of earlier sessions.
     session.begin().await?;
 
     // An earlier attempt may have frozen the slots already. Otherwise most rows are copied while they are served.
@@ -158,6 +160,7 @@ async fn copy_and_verify<R: Runtime>(
         "split: changed rows copied during the freeze"
     );
 
+    // The target must have taken all imports of this session, and no other session may have begun since.
     session.ensure_imported().await?;
     let digest = session.verify(compares_all).await?;
     Ok(VerifiedCopy {
@@ -331,6 +334,7 @@ impl<'a, R: Runtime> Session<'a, R> {
             }),
         };
 
+        // The slots are frozen only if the target has taken all imports so far, and no other session has begun.
         self.ensure_imported().await?;
         propose::propose_here(
             self.node,

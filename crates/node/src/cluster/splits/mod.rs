@@ -311,6 +311,7 @@ async fn drop_rows<R: Runtime>(
             target: split.target,
             rows_max: DROPPED_TOGETHER.get(),
         };
+        // `led` ends the wait with an error as soon as this node no longer leads the source.
         leader_calls::led(
             node,
             split.source,

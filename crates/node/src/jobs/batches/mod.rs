@@ -90,7 +90,7 @@ async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
     // How often the next target was busy.
     let mut tries = 0;
 
-    // The work pauses while the cluster is held, as after a restore.
+    // The work pauses while the cluster is held, as after a restore. Each step is followed by a report of its progress.
     while node.until_released().await && node.state().leads(node.route(&entity)) {
         let Some(job) = shown::read_job(node, &entity).ok().filter(Job::is_running) else {
             return;
@@ -111,6 +111,7 @@ async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
                 };
                 match command_entry::run(node, command).await {
                     Ok(_) => {}
+                    // Another node has reported first, or the job has ended or is gone.
                     Err(Error::FailedPrecondition(_) | Error::NotFound(_)) => return,
                     Err(_) => node.sleep(RETRY_AFTER.get()).await,
                 }

@@ -89,6 +89,7 @@ impl LockedGroup<'_> {
             // A leader whose cache is invalidated does this too. Its next load finds only the rows that are left, and
             // so would leave this task in its queue.
             Effect::TaskRemoved(row) if role != Role::Follower && row.kind() != Kind::Permit => {
+                // The loader may have read this row a moment ago, and must not bring it back.
                 self.cache.load.note_deleted_task(&row);
                 self.remove_task(&row, now);
             }
