@@ -127,6 +127,7 @@ fn ranges_mut(calendar: &mut StructuredCalendarSpec) -> [&mut Vec<Range>; 7] {
 }
 
 /// Parses a schedule's cron string: an optional zone, then `@every …`, a nickname or 5 to 7 fields, then an optional `#` comment.
+/// The feature level `level` only decides how long a number after `@every` may be.
 fn parse_cron(level: u32, text: &str) -> Result<Cron, String> {
     let mut rest = text.trim();
     let mut zone = String::new();

@@ -40,6 +40,7 @@ impl<R: Runtime> Chaos<R> {
             return Ok(response);
         }
 
+        // The fault `leader` may answer UNAVAILABLE here, so that the client sends the call again.
         self.fail_over(&response.run_id, "start", &request.request_id)?;
         Ok(response)
     }

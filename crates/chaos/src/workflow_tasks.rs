@@ -114,12 +114,12 @@ impl<R: Runtime> Chaos<R> {
         if task.query.is_none()
             && let Some(place) = self.note_task(task, execution.clone(), &events)
         {
-            // SDKs report only the failure of a first attempt, and the fault `redo` may have used that up by failing
-            // the task. So the worker is told that this is the first attempt.
             let fails_on_purpose = task
                 .workflow_type
                 .as_ref()
                 .is_some_and(|kind| self.plan.may_fail.contains(&kind.name));
+            // SDKs report only the failure of a first attempt, and the fault `redo` may have used that up by failing
+            // the task. So the worker is told that this is the first attempt.
             if self.plan.has_faults() || !fails_on_purpose {
                 task.attempt = 1;
             }
@@ -378,7 +378,8 @@ impl<R: Runtime> Chaos<R> {
     }
 
     /// Records that a worker has failed a task. Returns the reason to terminate the run, if there is a journal
-    /// and the code is non-deterministic or has failed twice in a row.
+    /// and the code is non-deterministic or has failed twice in a row. Unknown runs are ignored, and so are the types
+    /// of workflows that fail on purpose.
     fn note_failure(
         &self,
         task: &Task,

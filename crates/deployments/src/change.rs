@@ -492,7 +492,9 @@ impl ChangeContext<'_> {
 
         self.check_token(&record)?;
         self.ensure_version(&mut record, set.may_be_new)?;
+        // If the deployment has a manager, only that identity may change its routing.
         self.check_manager(&record)?;
+        // The version must have each task queue of the current version that is still busy.
         self.check_queues(&record, &set.busy_queues, "current")?;
 
         self.record_modifier(&mut record);
@@ -559,11 +561,13 @@ impl ChangeContext<'_> {
             return Err(Refusal::AlreadyCurrent(old_string(version.as_ref())));
         }
         self.ensure_version(&mut record, set.may_be_new)?;
+        // If the deployment has a manager, only that identity may change its routing.
         self.check_manager(&record)?;
         let build_of =
             |ramp: &Option<DeploymentRamp>| ramp.as_ref().map(|ramp| ramp.build_id.clone());
         let is_other_build = build_of(&before) != build_of(&ramp);
         if is_other_build && ramp.is_some() {
+            // The version must have each task queue of the current version that is still busy.
             self.check_queues(&record, &set.busy_queues, "ramping")?;
         }
 
@@ -682,7 +686,7 @@ impl ChangeContext<'_> {
     }
 
     /// Deletes a version that is not in use, has no pollers, and is not draining unless `skips_drainage`.
-    /// Deleting one that does not exist succeeds.
+    /// Deleting one that does not exist succeeds. If the deployment has a manager, all other identities are refused.
     fn delete_version(
         &self,
         mut record: DeploymentRecord,

@@ -75,6 +75,7 @@ impl ArchivalService for Archival {
                 )));
             }
 
+            // Before the settings are stored, mark the location as archival's if it is empty, or else check its key.
             let prepared = async { self.open(&record)?.prepare().await };
             prepared
                 .await
@@ -163,6 +164,7 @@ impl ArchivalService for Archival {
             }
 
             let end = first + events.len();
+            // The 0 sets no last event for the following pages, since an archived history does not grow.
             let next = (end < count).then(|| HistoryPosition::page(run, end as i64 + 1, 0));
             Ok(Some(HistoryPage {
                 history: RawHistory { events },

@@ -176,6 +176,7 @@ impl Archival {
         // The histories are in memory already, so they are counted even if that exceeds the quota.
         let _memory = location.memory.force("", bytes);
 
+        // Check that the key is right, and that a directory has archival's marker, and so is mounted.
         location.check().await?;
         let packer = location.clone();
         let random = R::random() as u64;

@@ -236,8 +236,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         let Some(mut next) = self.end.as_ref().map(End::next) else {
             return Ok(UploadOutcome::LogPurged);
         };
-        // `after` is the index up to which a group is archived. It is `None` for a new shard.
         for group in &point.groups {
+            // `after` is the index up to which the group is archived. It is `None` for a new shard.
             let mut after = self.end.as_ref().and_then(|end| end.upto(group.group));
             sometimes!(after.is_none(), "archive: the log of a new shard began");
             let mut deadline = R::Instant::now() + APPLY_TIMEOUT.get();
@@ -300,11 +300,13 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             .filter(|_| is_complete)
             .unwrap_or_default();
         next.end.is_fenced = fence.phase() == Phase::Fenced;
+        // The part names the length of this cluster's lease, which a promoted standby waits out before it serves.
         if let Some(record) = self.archiver.node.archive_record() {
             next.end.lease_s = self.lease_in_force(&record).await?;
         }
 
         let number = next.end.number;
+        // The store's identity of the part before lets a standby tell this store from a replica of it.
         next.end.previous_identity = self
             .retry(|| self.archive.identity_before_part(number))
             .await;

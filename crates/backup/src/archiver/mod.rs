@@ -78,11 +78,14 @@ impl Archiver {
             let reporter = StatusReporter::new(&*self.node, &record);
             let retry = async {
                 while let Err(error) = self.archive::<R>(&record, &reporter).await {
+                    // Until the next attempt has read the end of the archive, it is unknown what may be purged.
                     self.node.note_archived(None);
                     reporter.problem(error.to_string());
                     R::sleep(self.schedule.reopen_after()).await;
                 }
             };
+            // The attempts are cancelled when this node is no longer the archiver, or the archive is stopped or
+            // replaced.
             select2(self.wait_until_relieved::<R>(&record), retry).await;
 
             sometimes!("archive: a running node ceased to be the archiver");

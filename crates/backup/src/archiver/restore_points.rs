@@ -100,6 +100,7 @@ impl RestorePoints {
             let now_ns = R::wall_clock().as_nanos();
             let log_ends = node.log_ends();
             if log_ends == *lock(&self.last) {
+                // With no restore point left to upload, the status may say that the archive is complete up to now.
                 if lock(&self.waiting).is_empty() {
                     reporter.complete(now_ns);
                 }

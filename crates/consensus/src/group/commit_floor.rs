@@ -234,6 +234,8 @@ impl CommitFloor {
                         inquiry.waited += round_start.elapsed();
                     }
                     inquiry.answered.append(&mut answered);
+                    // The answers also carry votes. Without all of them, this replica may have led in any term and
+                    // forgotten it.
                     self.forgotten_terms.note_round(inquiry.is_complete(peers));
                     inquiry.awaited.clear();
                     inquiry.is_asking = false;

@@ -34,8 +34,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// with the next leader as hint; those that were accepted before go on.
     ///
     /// # Errors
-    /// [`Error::NotLeader`]; [`Error::Members`] if the node is no voter, is quarantined or too far behind, or did not take over
-    /// in time.
+    /// [`Error::NotLeader`]; [`Error::Members`] if the node is no voter, is quarantined or too far behind, or did not
+    /// take over in time; [`Error::NoQuorum`] if the group was quiesced and no majority confirms this leader.
     pub async fn transfer_leader(&self, to: u64) -> Result<(), Error> {
         let term = self.leadership().term;
         if !self.is_leader() {
@@ -56,6 +56,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             )));
         }
 
+        // A quiesced group, which is idle and sends no heartbeats, must first confirm its leader.
         self.wake().await?;
         // Allow for two election timeouts, and for the disk syncs that an election needs.
         let deadline = R::Instant::now()

@@ -328,6 +328,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         if inner.config.asks_for_commits {
             // A new replica asks too: the directory may be a copy from before the group was made.
             learn_addresses(peers, &members);
+            // This begins to ask the other nodes in the background.
             inner.floor.ask(peers, inner.log.id());
         }
 
@@ -346,6 +347,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             }
         }
 
+        // From here on the replica gets the calls of other members, and the ticks of the node's timer.
         Router::of(peers).open(inner.log.id(), Arc::new(PeerCalls::of(inner)));
         timing::start(peers);
         R::spawn_supervised("group watcher", watch(Arc::downgrade(&self.0)));
@@ -461,6 +463,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let _pending = ProposalGuard::admit(inner, data.len())?;
         let (trace, _traced) = Trace::current();
 
+        // While the CPUs are contended, proposals go to openraft in batches, which costs less.
         // A batch cannot be tied to a term.
         let written = if term.is_none() && self.should_batch() {
             self.write_in_batch(Command(data, trace))
@@ -468,9 +471,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 .ok_or(Error::Unknown)?
                 .map_err(RaftError::APIError)
         } else {
-            // This waits while a write barrier is raised for a restore point. A quiesced group must then resume its
-            // heartbeats.
+            // Wait while a write barrier pauses proposals for a backup's restore point.
             let _in_flight = inner.barrier.begin_proposal().await;
+            // A quiesced group, which is idle and sends no heartbeats, must first confirm its leader.
             self.wake().await?;
             if let Some(term) = term {
                 let (responder, outcome) = ProgressResponder::complete_only();

@@ -376,10 +376,12 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
             drop(std::mem::take(&mut append.entries));
 
             let timeout = append_timeout(message.len());
+            // A linearizable read counts only the answers to appends that were sent after it began, hence the number.
             let sequence = confirmations.next_sequence();
             let answer = call(peers.clone(), node, message, timeout).await;
             let answer = answer.map_err(|error| {
                 if let Some(peers) = &peers {
+                    // This alerts operators if the follower refused the append because its log has diverged.
                     divergence::report(peers, group, node, &error);
                 }
                 failed(&error)
@@ -398,6 +400,8 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                 }
                 AppendReply::HigherVote(vote) => {
                     sometimes!("replication: append met a higher vote");
+                    // A later vote for this very node is one that it has forgotten. It is replaced, or openraft would
+                    // resume that leadership without an election.
                     let vote = vote_to_adopt::<R>(vote, append.vote.leader_id);
                     Err(StreamAppendError::HigherVote(vote))
                 }

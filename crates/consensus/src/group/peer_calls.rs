@@ -149,6 +149,7 @@ fn to_refusal(error: impl std::fmt::Display) -> String {
 }
 
 impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
+    /// Dispatches a call of the member `from` to its handler.
     fn handle(&self, from: u64, method: Method, body: Bytes) -> ResponseFuture {
         let replica = self.clone();
         match method {
@@ -172,6 +173,9 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
         }
     }
 
+    /// As the leader: the offer to quiesce the group, so that it sends no heartbeats, and the members that must accept
+    /// it. `None` unless quiescence is enabled, the group is idle, and it has other members that all have the whole
+    /// log.
     fn offer(&self) -> Option<(Offer, Vec<u64>)> {
         let idle_time = self.quiesce_after?;
         if !self.quiescence.is_idle(idle_time) {
@@ -238,6 +242,8 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
         }
     }
 
+    /// As a follower: accepts an offer to quiesce the group if this replica follows `from` in the offer's term, and has
+    /// applied the same last entry. It then expects no heartbeats for as long as offers keep coming.
     fn accepts(&self, from: u64, offer: Offer) -> bool {
         let accepts = {
             let receiver = self.raft.metrics();
@@ -250,7 +256,8 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
         };
 
         if accepts {
-            // The questions are asked now, or the append that wakes the group would be refused during their round. Only that
+            // A replica that has just started asks the other nodes what is committed before it follows a leader. It
+            // asks now, or the append that wakes the group would be refused during the round of questions. Only that
             // append ends the inquiry, since an offer does not show that its leader may be followed.
             self.ask_again(Some(self.current_vote().leader_id));
             self.timer.hear();
@@ -267,6 +274,9 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
         }
     }
 
+    /// Sends a heartbeat or stands for election, if either is due. `lost` has the nodes that have just become
+    /// unreachable, each with the length of its silence. Returns false if the timer may slow down for this replica: it
+    /// is quiesced (idle, without heartbeats), dormant (no member any more), or has no other member.
     fn tick(&self, lost: &[SilentNode]) -> bool {
         // This is the usual case, and must be cheap: a node may have hundreds of groups.
         if lost.is_empty() && self.quiescence.is_quiesced() {
@@ -320,6 +330,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             } else if is_quiesced {
                 return false;
             } else if metrics.state.is_leader() {
+                // A replica that leads no longer needs to ask the other nodes what is committed.
                 self.floor.stop_asking();
                 let peers = members
                     .nodes()
@@ -404,7 +415,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     }
 
     /// Has openraft send a heartbeat or stand for election, in the background. A replica stands only if its log reaches the
-    /// commit floor.
+    /// commit floor, the latest commit that other nodes have told it of.
     fn trigger(&self, due: Due) {
         let raft = self.raft.clone();
         // openraft's triggers fail only if the group has stopped.
@@ -418,16 +429,20 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             }
             Due::Election => {
                 self.quiescence.wake();
+                // A replica that has just started asks the other nodes again what is committed, if one has yet to
+                // answer.
                 self.ask_again(None);
                 let replica = self.clone();
                 R::spawn_supervised("election trigger", async move {
                     // The round that has just begun may raise the floor.
                     replica.floor.until_known().await;
                     if replica.has_all_commits() {
+                        // An only voter skips terms first, if it may have led in the next one and forgotten that.
                         replica
                             .forgotten_terms
                             .skip_if_only_voter::<R, M>(&raft, &replica.log)
                             .await;
+                        // `true` asks for a pre-vote first.
                         drop(raft.trigger().elect(true).await);
                     }
                 });
@@ -452,6 +467,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             append.vote,
             append.prev.into_iter().chain(append.commit).chain(entries),
         )?;
+        // Remember the commit, so that this replica helps to elect no candidate that lacks it.
         self.floor.raise(append.commit);
 
         // The leader counts as heard now, not when the call is answered: the answer may have to wait for the disk.
@@ -594,7 +610,10 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         Ok(answer.encode())
     }
 
-    /// Handles a request for a vote or a pre-vote. It waits for a round of the commit floor's questions, if one is due.
+    /// Handles a request for a vote or a pre-vote.
+    ///
+    /// A replica that has just started may be an old copy. So it first asks the other nodes for the latest commit, its
+    /// *floor*, if one has yet to answer. It refuses a candidate whose log ends before that.
     async fn vote(self, method: Method, body: Bytes) -> Result<Bytes, String> {
         let request = rpc::read_vote::<R, M::Reply>(body).map_err(to_refusal)?;
         let refusal = || {
@@ -643,6 +662,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let own_node = self.raft.metrics().borrow_watched().id;
         // The probe of `Group::is_quarantined_at` names no entry, and no election follows it.
         if request.last_log_id().is_some() {
+            // Hold off elections while the target takes over, which needs a few disk syncs.
             self.timer.await_successor(self.syncs.take());
         }
         if let Some(last) = request
@@ -682,8 +702,9 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
                 .is_some_and(|held| held.leader_id > reported.leader_id)
     }
 
-    /// Refuses a leader that the commit floor rules out, or whose log has diverged from the one here. `named` are the log ids
-    /// in its call. A current leader that passes ends the floor's inquiry.
+    /// Refuses a leader that the commit floor rules out, or whose log has diverged from the one here. The *floor* is
+    /// the latest commit that other nodes have told this replica of. It asks them after its start, in case it is an old
+    /// copy. `named` are the log ids in the leader's call. A current leader that passes ends that inquiry.
     fn check_leader(&self, vote: Vote, named: impl Iterator<Item = LogId>) -> Result<(), String> {
         // A leader that the vote here rules out is let through, so that openraft tells it of that vote and deposes it.
         let has_later_vote = self
@@ -790,6 +811,8 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             .map_err(to_refusal)?;
 
         let snapshot = IncomingSnapshot::new(from, transfer, position).map_err(to_refusal)?;
+        // Taking 0 bytes only tests whether the disk is full. If so, the transfer is refused, and rows that it would
+        // replace may be deleted to make room for the next one.
         if let Err(full) = self.disk_reserve.take(0) {
             return self.delete_stale_rows(&snapshot).await.and(Err(full));
         }
@@ -934,6 +957,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         self.write(install::discard(self.group))
             .await
             .map_err(to_refusal)?;
+        // Tell the node that a compaction of the store may now free disk space.
         self.disk_reserve.note_garbage();
         Ok(snapshot::answer(&answer.vote))
     }

@@ -107,7 +107,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         outcome.await.ok()
     }
 
-    /// Hands one batch after the other to openraft, until one is empty.
+    /// Hands one batch of proposals after the other to openraft, until one is empty. It runs as a task, which the first
+    /// proposal spawns. Batching saves CPU time, since a batch costs little more to replicate and apply than one entry.
     async fn send_batches(self) {
         while let Some(Batch {
             proposals,
@@ -117,8 +118,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         {
             sometimes!(proposals.len() > 1, "proposal: batched with others");
 
-            // If the group cannot be woken, the responders are dropped, and the callers learn no outcome.
+            // Wait while a write barrier pauses proposals for a backup's restore point. The guard makes the next
+            // barrier wait until this batch is handed over.
             let in_flight = self.0.barrier.begin_proposal().await;
+
+            // A quiesced group, which is idle and sends no heartbeats, must first confirm its leader. If that fails,
+            // the responders are dropped, and the callers learn no outcome.
             if self.wake().await.is_err() {
                 continue;
             }
@@ -137,9 +142,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                     .await;
             }
 
-            // The next batch gathers while this one is replicated and applied. `answered` resolves when the last clone
-            // of `waiting` is dropped, that is, when every caller has its outcome or has gone.
+            // `answered` resolves when the last clone of `waiting` is dropped, that is, when every caller has its
+            // outcome or has gone.
             drop((in_flight, waiting));
+
+            // While the CPUs are contended and several proposals are pending, let the next batch grow until this one is
+            // answered, for at most `WAIT_MAX`.
             if self.is_busy() {
                 let _in_time = R::timeout(WAIT_MAX.get(), answered).await;
             }

@@ -174,6 +174,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// [`Error::NotLeader`]; [`Error::Busy`] if another barrier is raised; [`Error::NoQuorum`] if the proposals in
     /// flight do not complete in time.
     pub async fn raise_barrier(&self, timeout: Duration) -> Result<WriteBarrier, Error> {
+        // A quiesced group, which is idle and sends no heartbeats, must first confirm its leader.
         self.wake().await?;
         let Leadership { term, leading } = self.leadership();
         if !leading {

@@ -308,6 +308,7 @@ impl<R: Runtime> Writer<R> {
             }
             batch.push(first);
             self.gather(&mut batch);
+            // Of a group's commit indexes in the batch, only the last one is written.
             keep_last_commits(&mut batch);
 
             // Lazy operations, which only store a commit index, stay in the batch until another one needs a sync.
@@ -315,6 +316,7 @@ impl<R: Runtime> Writer<R> {
             if urgent_count == 0 {
                 continue;
             }
+            // The policy mostly stops yielding after several writes that no other task has shared.
             policy.record(urgent_count > 1);
 
             // With a lone client, the write may block this thread. In a cluster it must not, since the appends to

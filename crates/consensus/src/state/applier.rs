@@ -268,6 +268,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         // openraft may have cut off the end of the log just now. That must be durable before the state is ahead of the
         // log.
         self.node_log.barrier().await?;
+        // If the old rows are in quarantine, they are saved for operators before they are replaced.
         self.quarantine.keep_evidence::<R, M>(&self.machine).await;
 
         // The counter is odd while the rows are being replaced, see `Group::installs`.
@@ -275,6 +276,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         let position =
             install::run::<R>(&self.log, &self.node_log, self.machine.range(), staged).await?;
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
+        // The machine drops what it has cached of the old rows.
         self.machine.replaced()?;
 
         assert!(
@@ -318,13 +320,16 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.skipped = Some(last_skipped);
         // Skipped entries were not waited for, and after a power loss the state must not be ahead of the log.
         self.log.durable(state_index).await;
+        // Save the doubtful rows for operators before they are replaced.
         self.quarantine.keep_evidence::<R, M>(&self.machine).await;
 
-        // An install that has begun must be finished from these very parts, which the next transfer would replace. So
-        // a failure stops the node, and its start installs them again.
+        // The counter is odd while the rows are being replaced, see `Group::installs`.
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
         let installed = install::rebuild::<R>(self.log.id(), self.machine.range(), staged).await;
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
+
+        // An install that has begun must be finished from these very parts, which the next transfer would replace. So
+        // a failure stops the node, and its start installs them again.
         self.position =
             installed.unwrap_or_else(|error| self.log.health().fatal(&error.to_string()));
         self.machine.replaced()?;
@@ -415,6 +420,8 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
         Ok((self.position.applied, self.position.membership.clone()))
     }
 
+    /// Applies the committed entries that openraft passes, in batches. A *checkpoint* is an entry at which every
+    /// replica hashes its rows, so that the leader can compare them. A replica in quarantine skips the entries.
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<Types<R, M::Reply>>, io::Error>>

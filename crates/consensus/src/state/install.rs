@@ -264,6 +264,7 @@ pub(crate) async fn run<R: Runtime>(
         .applied
         .ok_or_else(|| corrupt("nothing was applied to it"))?;
 
+    // The purge stores this position in the log. The barrier waits until the purge is durable.
     log.note_position(&position);
     if log.tail().purged() < Some(applied) {
         log.clone().purge(applied).await?;

@@ -316,6 +316,7 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
     pub async fn send(self, vote: Vote, resumes_after: Option<u64>) -> Result<Vote, TransferError> {
         let transfer = self.transfer;
         let index = resumes_after.unwrap_or(u64::MAX);
+        // While the transfer is registered, compactions keep the entries after `index`.
         let _registered = self.transfers.register(self.node, transfer, index);
         // The quota limits how many transfers run at once. Few at a time also need less of the receiver's disk, and each ends
         // before the log has passed it.
@@ -326,6 +327,7 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
             .await;
 
         let range = self.machine.range();
+        // This fails if the replica is in quarantine. The result changes with each quarantine, and is compared below.
         let sound_period = self.ensure_sound()?;
         let (view, position) = export::<R>(range.clone()).await?;
         let decoded: AppliedPosition = read_position(Ok(position.clone()))?;

@@ -62,9 +62,10 @@ pub(super) fn schedule(
         Attributes::ActivityTaskScheduledEventAttributes(event),
     );
 
-    // An eager start must not bypass a pause of the workflow, the queue's limits or the namespace's workflow rules.
     let tx = &mut *completion.tx;
     let run = &mut *completion.run;
+    // An eager start must not bypass a pause of the workflow, the queue's limits, or the namespace's workflow rules,
+    // which can pause an activity before an attempt.
     let is_dispatch_paused = run.is_paused() && tx.has(features::TASKS_OBEY_OPERATORS);
     let is_eager = attributes.request_eager_execution
         && !is_dispatch_paused
