@@ -181,6 +181,7 @@ impl Machine for ShardMachine {
         let mut replies = applied.into_iter().map(|outcome| {
             self.pass_failpoint(&outcome.effects);
             self.report_discard(&outcome.effects);
+            // The updates of update-with-start calls are admitted first, so that a new run's first task carries them.
             self.admit_started(&outcome.effects);
             self.state.carry_out(self.group, outcome.effects, now);
             outcome.reply

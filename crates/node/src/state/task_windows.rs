@@ -440,6 +440,7 @@ impl TaskWindows {
 
         // The task was spilled before, so it may stay so.
         let is_offered = of_group.add(queue, id, row, |_| true);
+        // This removes the overflow if it is empty now.
         of_group.settle(Arc::clone(queue), overflow);
         Some(is_offered)
     }

@@ -679,6 +679,7 @@ impl Updates {
         };
         let mut consequence = Consequence::default();
         let open_run = look.record.filter(|record| record.close_ns == 0);
+        // While a completion of the run's workflow task is being applied, no update is aborted and no task is created.
         let is_completing = of_run.completions_in_flight > 0;
 
         // An accepted update has a row, and needs no tracking here.
@@ -695,6 +696,7 @@ impl Updates {
         }
 
         let needs_task = of_run.needs_task();
+        // A speculative task no longer fits once the run has another task or a new event, or the task has ended.
         let is_obsolete = |task: &mut WorkflowTaskRecord| {
             let has_nothing_to_carry = !needs_task && task.started_event_id == 0;
             has_nothing_to_carry || !open_run.is_some_and(|record| speculative::fits(record, task))

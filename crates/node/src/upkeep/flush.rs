@@ -128,10 +128,13 @@ async fn flush<R: Runtime>(node: &Node<R>) -> u64 {
 ///
 /// `gives_space_back` is set on a node that is idle or full, whose logs then keep little that no peer is known to need.
 async fn purge<R: Runtime>(node: &Node<R>, gives_space_back: bool) {
+    // This pins the entries that the archive of a continuous backup still needs.
     keep_log(node);
 
     let [usual, little] = KEPT_BYTES.get();
     let [peer_min, peer_max] = PEER_BYTES.get();
+    // The limits are bytes of entries that the state already has. `for_peers` is for a peer that lags, `for_recovery`
+    // for one that gets a snapshot, `for_pins` for pinned entries, and `always` is kept in any case.
     let space = node.0.disk.room().max(0).unsigned_abs() + node.0.disk.usage().log.used;
     let for_recovery = (space / 4 / u64::from(node.group_count())).max(peer_min);
     let for_peers = for_recovery.min(peer_max);

@@ -77,7 +77,7 @@ fn of_shard<R: Runtime>(node: &Node<R>, group: u32, span: Duration) -> Option<Sh
     let moving_share =
         |[staying, moving]: [u64; 2]| moving as f64 / (staying + moving).max(1) as f64;
 
-    // A replica awaits a verdict if it has discarded an entry that another replica may have applied.
+    // `awaits_verdict` is set if this replica has discarded an entry that another replica may have applied.
     Some(ShardLoad {
         group,
         bytes: bytes.iter().sum(),

@@ -45,6 +45,7 @@ impl NodeState {
             self.holds.learn_epoch_in_shard(shard.fence()?.epoch);
         }
 
+        // This records which slots the group serves, and invalidates what a leader has cached of them.
         locked.set_serving(shard.serving()?, now);
         // The new rows may record other discarded entries, so the task that handles those looks again.
         locked.state.discards.changed.notify_one();

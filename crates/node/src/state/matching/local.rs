@@ -205,6 +205,7 @@ impl Dispatch {
         now: Timestamp,
     ) -> bool {
         let is_for_any_worker = !row.sticky && row.versioning.is_none();
+        // An unrestricted queue has no concurrency limit, pause or rate limit, and its namespace has no deployments.
         let may_bypass_owner = is_for_any_worker
             && inner.local.queues.contains_key(queue)
             && self.is_unrestricted(inner, queue);
@@ -241,6 +242,7 @@ impl Dispatch {
             self.queues.of(queue, false).started_with_its_creation();
             local.matched.insert((group, row.sequence));
             remote.unreported += 1;
+            // The task is offered again unless it starts in time. `arm` wakes the timer if that is due first.
             tasks.await_start(group, row.clone(), queue.clone(), now);
             self.arm(inner);
             return true;

@@ -865,6 +865,7 @@ impl Dispatch {
             return;
         };
         let waiter = inner.tasks.pollers.remove(&poller);
+        // In a queue with a concurrency limit, the task takes one of the limit's permits along.
         let matched = Some(inner.grant_permit(&offered.queue, offered.matched.clone()));
         let sent = match waiter {
             Some(waiter) => waiter.sender.send(matched),
@@ -886,7 +887,8 @@ impl Dispatch {
             .of(&offered.queue, offered.sticky)
             .matched(age, is_sync_match);
 
-        // In a cluster the poll's node may fail before it starts the task or gives it back.
+        // In a cluster the poll's node may fail before it starts the task or gives it back. So the task is offered
+        // again unless it starts in time.
         if inner.clustered
             && let MatchedTask::Row { group, row } = offered.matched
         {

@@ -52,7 +52,8 @@ impl Dispatch {
         self.offer_withheld(&mut inner, now);
     }
 
-    /// Moves the queued tasks of the lost shards out of their queues, and withholds them.
+    /// Moves the queued tasks of the lost shards, those without a quorum, out of their queues, and keeps them aside. No
+    /// poll could start them.
     fn withdraw_from_queues(&self, inner: &mut Inner, now: Timestamp) {
         let is_lost = |group: &u32| inner.withheld.lost_shards.contains(group);
         let queued = inner.tasks.by_row.iter();

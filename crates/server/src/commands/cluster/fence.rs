@@ -41,6 +41,7 @@ pub struct Fence {
 pub fn run(flags: &Fence) -> Result<(), FenceError> {
     let target = Target::new(&flags.client.connect, None)?;
     let fence = TokioRuntime::new(1).block_on(async {
+        // A cluster must not stop unless its archive can take its last changes.
         await_archive(&target).await?;
 
         let request = FenceClusterRequest {

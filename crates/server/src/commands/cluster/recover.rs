@@ -146,6 +146,8 @@ fn recover(
         ));
         return Ok(());
     };
+    // A log is left out if it has more than the one that is taken, but cannot be applied to any survivor's rows. Its
+    // further entries may have been acknowledged.
     if !remains.left_out.is_empty() && !flags.accept_shorter_log {
         return Err(RecoverError::LongerLogLeftOut);
     }

@@ -235,6 +235,7 @@ pub fn nodes(status: &GetClusterStatusResponse) -> String {
 
     for node in &status.nodes {
         let member = node.member.clone().unwrap_or_default();
+        // Group 0 is the metadata group. It does not count among the shards that a node leads, and has its own column.
         let leads = node
             .groups
             .iter()

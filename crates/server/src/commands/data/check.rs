@@ -147,6 +147,7 @@ fn check(path: &Path, repair_file: Option<&Path>) -> Result<Findings, DataError>
         node: (!directory.is_single()).then(|| directory.identity.name.clone()),
     };
 
+    // The file `stores` shows whether this log and this state belong together, and whether the log has lost its end.
     check_store_pair(path, &advice, &mut findings);
 
     // The state is checked even if the log cannot be opened.
@@ -274,7 +275,8 @@ fn check_state(rows: &Rows, advice: &Advice, findings: &mut Findings) -> BTreeMa
         closed_runs += audit.closed;
         damaged_workflows.extend(audit.damaged.iter().cloned());
 
-        // The search for lost messages reports this shard's problems with messages, together with their repairs.
+        // A shard is comparable if it is here, readable and up to date with its log. The search for lost messages then
+        // reports its problems with messages, together with their repairs.
         if is_comparable(rows, group, &audit, advice) {
             audit.forget(&[About::Messages]);
             comparable.insert(group, rows.shard(group));

@@ -52,11 +52,11 @@ pub fn run(flags: &HistoryFlags) -> Result<(), HistoryError> {
         });
     }
 
-    // All events are read, oldest first, and printed as they come. After a read error the JSON is still closed, so that
-    // what was read can be used.
     let events = Events::new().map_err(|reason| HistoryError::Json { reason })?;
     let mut separator = "{\"events\":[\n";
     let mut event_error = None;
+    // All events are read, oldest first, and printed as they come. After a read error the JSON is still closed, so that
+    // what was read can be used.
     let read = shard.history(&entity, run, 1, i64::MAX, false, &mut |(_, batch)| {
         for event in batch.events {
             match events.json(event) {

@@ -25,6 +25,7 @@ pub async fn check(
     let mut admin = match target.admin().await {
         Ok(admin) => admin,
         Err(reason) => {
+            // The target is silent if no process listens on its port or socket.
             if is_named || !target.is_silent().await {
                 findings.remark(ABOUT, reason);
             } else {

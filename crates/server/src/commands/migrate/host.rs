@@ -36,6 +36,7 @@ pub(super) struct Connections {
 impl Connections {
     /// Connects to both clusters, after the flags for both were checked.
     pub(super) async fn open(flags: &MigrateFlags) -> Result<Self, MigrateError> {
+        // The usual connection variables and the default profile are meant for the target, so the source ignores them.
         let source = Target::second(&flags.of_source()).map_err(MigrateError::SourceConnection)?;
         let target = Target::new(&flags.client.connect, None).map_err(MigrateError::TargetFlags)?;
 

@@ -58,6 +58,7 @@ async fn migrate(flags: &MigrateFlags, is_json: bool) -> Result<(), MigrateError
         Err(error) if is_fenced => Err(MigrateError::StepWhileFenced(error)),
         Err(error) => Err(MigrateError::Step(error)),
         Ok(()) if !migrations.iter().any(Migration::is_blocked) => Ok(()),
+        // `--finish` could not pass on all that forgotten clients have sent to the source.
         Ok(()) if flags.finish => Err(MigrateError::Undelivered),
         Ok(()) if is_fenced => Err(MigrateError::BlockedWhileFenced),
         Ok(()) => Err(MigrateError::Blocked),
@@ -119,6 +120,7 @@ async fn take_steps(
             .await
             .map_err(explain);
     }
+    // To finish is to terminate the source's runs, and to pass on what forgotten clients have sent there.
     if flags.finish {
         return finish(migrations).await.map_err(explain);
     }
@@ -129,6 +131,7 @@ async fn take_steps(
         .iter_mut()
         .filter(|migration| !is_cutover || migration.phase() != Phase::Open)
         .collect();
+    // `begin` creates the namespace at the target, where it does no work yet. All must begin before one is prepared.
     for migration in &mut pending {
         migration.begin().await.map_err(explain)?;
     }
@@ -250,6 +253,7 @@ async fn watch(
         host.sleep(left.min(WATCH_INTERVAL)).await;
 
         for migration in migrations {
+            // This adds a warning to the report for each worker that has polled the source since the target was opened.
             migration.name_pollers().await?;
             for warning in migration.report().warnings.listed {
                 if warning.kind == "worker" && reported.insert(warning.id.clone()) {

@@ -83,6 +83,7 @@ async fn import(
             .import_workflow(id, source.history(id)?, flags.accept_lost_children)
             .await;
         if imported.is_ok() {
+            // A Nexus operation that the workflow has started may never deliver its result to the imported run.
             warn_of_operations(source, id)?;
         }
         Ok(imported)
@@ -254,6 +255,7 @@ impl Importer<'_> {
                 continue;
             }
 
+            // `missing` counts what the cluster lacked, so it includes what is imported now.
             let Err(status) = import(id).await? else {
                 counts.missing += 1;
                 continue;

@@ -66,9 +66,9 @@ async fn replay(flags: &ReplayFlags) -> Result<bool, ReplayError> {
         .map(|name| query_of(name, &flags.input))
         .transpose()?;
 
-    // The stand-in answers the worker's polls with the recorded histories, in place of real work. The server starts
-    // with one lock on time skipping.
+    // The stand-in answers the worker's polls with the recorded histories, in place of real work.
     let stand_in = Arc::new(StandIn::new(Duration::from_secs(flags.timeout)));
+    // The server starts with one lock on time skipping.
     let server = TestServer::start(
         flags.port.unwrap_or(0),
         &TestServerFlags::default(),
@@ -277,8 +277,8 @@ impl Check<'_> {
     /// Checks the chosen runs, or by default the running and the recently closed ones. Returns whether all have passed.
     async fn check_all(&self) -> Result<bool, ReplayError> {
         let flags = self.flags;
-        // The tally is strict: a run that does not replay fails the check.
         let filter = flags.query.clone().unwrap_or_else(|| RUNNING_FILTER.into());
+        // The tally is strict: a run that does not replay fails the check.
         let chosen = self
             .tally(self.source.list(flags, filter), Tally::new("run", true))
             .await?;
@@ -412,6 +412,7 @@ impl Check<'_> {
                 std::future::ready(Ok(wanted))
             });
 
+        // `check_exclusively` waits until the worker has no other run with the same id, and tallies the verdict.
         wanted_runs
             .take(limit)
             .map_err(ReplayError::from)

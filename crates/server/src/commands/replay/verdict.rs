@@ -20,13 +20,19 @@ struct Defect {
 }
 
 impl Check<'_> {
-    /// Replays a run, checks its activities and its answer if it replays, and adds the verdict to the tally.
+    /// Has the user's worker replay a recorded run, and adds the verdict to the tally under `name`.
+    ///
+    /// A run that replays still fails if the worker has not registered an activity that the run waits for, or if it
+    /// answers the query of `--compare` differently from the source's workers. After an error, such as a worker that
+    /// does not answer, the run gets no verdict.
     pub(super) async fn judge(
         &self,
         name: String,
         run: &Run,
         tally: &RefCell<Tally>,
     ) -> Result<(), ReplayError> {
+        // The stand-in answers the worker's polls with tasks made from the history. With `queries_only` it sends only
+        // queries, in which workflow code can have no effects.
         let verdict = self
             .stand_in
             .check(run, self.flags.queries_only)
@@ -34,17 +40,21 @@ impl Check<'_> {
             .map_err(|_| self.worker_timed_out(run))?;
 
         let defect = match &verdict {
-            // Alike failures form a group. Locating one takes several replays, so that is done only for the first.
+            // Failures with the same workflow type and message, apart from ids and digits, form a group. Finding the
+            // task that fails takes several replays, so that is done only for the first of a group.
             Verdict::Fails(message) if !tally.borrow().has_group(run, message) => Some(Defect {
                 message: message.clone(),
                 details: self.stand_in.locate(run).await.unwrap_or_default(),
             }),
+            // `OtherResult` replays too, though the code would have completed the run with another result.
             Verdict::Replays | Verdict::OtherResult(..) => {
                 match self.missing_activity(run, tally).await {
                     None => self.other_answer(run, tally).await?,
                     missing => missing,
                 }
             }
+            // A later failure of a known group, or a run that was not checked: it has no completed task, or is pinned
+            // to another version.
             _ => None,
         };
 
@@ -70,6 +80,7 @@ impl Check<'_> {
         // A set, so that the run counts once for each note.
         let mut notes = BTreeSet::new();
         for (event, (queue, activity_type, is_pending)) in run.activities() {
+            // The stand-in for the server finds out whether the worker has registered this activity type.
             let registration = self
                 .stand_in
                 .registration(&queue, &activity_type, self.flags.probe_activities)
@@ -109,6 +120,9 @@ impl Check<'_> {
     }
 
     /// Returns a defect if the worker answers the query of `--compare` differently from the source's workers.
+    ///
+    /// Nothing is compared without that flag, before the run's first completed task, or if the source's answer is a
+    /// failure or is not JSON. A source that does not answer in time is an error.
     async fn other_answer(
         &self,
         run: &Run,

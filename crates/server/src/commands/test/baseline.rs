@@ -88,6 +88,7 @@ impl Runner {
     /// Runs the tests without faults. If they fail, it reports that and returns `None`.
     async fn passing_run(&mut self) -> Result<Option<Run>, TestError> {
         let run = self.run_once_without_faults(BASELINE_TIMEOUT).await?;
+        // If workflow tasks have failed, the tests run again with that allowed. That run counts instead if it passes.
         let run = self.with_failing_tasks_allowed(&run).await?.unwrap_or(run);
         let findings = self.baseline.findings(&run.seen);
 
@@ -126,6 +127,7 @@ impl Runner {
             .map_or(timeout, Duration::from_secs);
         let run = Run::of(&self.suite, Faults::List(BTreeSet::new()), timeout).await?;
 
+        // An SDK that has not found this binary in its cache has downloaded Temporal's server, and tested against that.
         let has_replaced_download = self
             .suite
             .cache
@@ -194,8 +196,6 @@ fn apply_mask(
     let mask = profile::mask(&first.seen, &second.seen);
     let renamed = first.renamed(&mask)?;
 
-    // A file of faults from an earlier release names workflows without a learned mask. If more of its names are found
-    // that way, no mask is used.
     // The 0 in a key selects the first server that had a workflow of that name.
     let count_found = |seen: &Observation| {
         listed
@@ -203,6 +203,8 @@ fn apply_mask(
             .filter(|fault| seen.workflows.contains_key(&(fault.workflow.clone(), 0)))
             .count()
     };
+    // A file of faults from an earlier release names workflows without a learned mask. If more of its names are found
+    // that way, no mask is used.
     if count_found(&first.seen) > count_found(&renamed) {
         return Ok(Mask::default());
     }

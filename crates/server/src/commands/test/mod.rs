@@ -247,6 +247,7 @@ impl Runner {
             self.warn_of_crash(name, &run);
             run = Run::of(&self.suite, faults.clone(), self.timeout).await?;
         }
+        // Activities that the failed test mocks are exempted from being run twice, and the tests run again.
         while self.spare_mocks(&run) {
             run = Run::of(&self.suite, faults.clone(), self.timeout).await?;
         }
@@ -275,6 +276,7 @@ impl Runner {
             return Ok(true);
         }
 
+        // Without a finding about a workflow, the failure of the test command itself is reported.
         if findings.is_empty() {
             self.report_once(name, &run, None).await?;
         }
