@@ -169,6 +169,7 @@ fn fire_row(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyRes
             }
 
             end_backoff(tx, run);
+            // If an update has made a speculative task during the backoff, its events are written now.
             speculative::make_normal(tx, run);
             Ok(true)
         }

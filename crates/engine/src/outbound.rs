@@ -127,7 +127,8 @@ fn in_shard_time(run: &Run, mut operation: NexusOperationRecord) -> NexusOperati
     operation
 }
 
-/// The call that delivers the end of a workflow, or of one of its updates, to a callback.
+/// The call that delivers the end of a workflow, or of one of its updates, to a callback. It never returns `None`: a
+/// run without such an end is a fault.
 fn callback_of(
     tx: &Transaction<'_>,
     run: &Run,

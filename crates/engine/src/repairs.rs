@@ -391,7 +391,8 @@ fn resend_request(
     external::resend(tx, &run, initiated_event_id, &initiated, receiver)
 }
 
-/// The start that an Initiated event of the run asks for.
+/// The message that starts the child of one of the run's Initiated events. `None` if the run has no event with that id,
+/// or if it initiates no child.
 fn start_of(
     tx: &Transaction<'_>,
     run: &Run,

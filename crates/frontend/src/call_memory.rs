@@ -70,8 +70,9 @@ impl<'a> CallMemory<'a> {
             shed_results,
             ..
         } = self.resources;
-        // Give the previous reservation back first. Results and heartbeats of workers have a share of their own.
+        // Give the previous reservation back first.
         self.request = None;
+        // Results and heartbeats of workers have a share of their own.
         self.request = match (self.is_result(), is_compressed) {
             (false, _) => requests.try_reserve(self.tenant(), bytes),
             (true, false) => results.try_reserve(self.tenant(), bytes),

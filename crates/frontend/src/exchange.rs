@@ -64,6 +64,7 @@ impl<'a> Exchange<'a> {
                 }
             };
 
+        // A large response counts against the node's memory until it is sent. Without room, that of a read is shed.
         reply
             .await
             .and_then(|message| self.memory.count_response(message.into_bytes()?))

@@ -11,7 +11,8 @@ use crate::tasks::workflow_task::{TaskFailure, check_token, fail, wake};
 use crate::workflow::lifecycle::{self, Termination};
 use crate::{ApplyResult, empty};
 
-/// Handles a worker's report that its workflow task has failed, and schedules the next attempt.
+/// Handles a worker's report that its workflow task has failed, and schedules the next attempt. If the cause is a
+/// completion that was too large to send, the run is terminated instead.
 pub(crate) fn fail_by_worker(
     tx: &mut Transaction<'_>,
     command: &log::FailWorkflowTask,
@@ -31,8 +32,9 @@ pub(crate) fn fail_by_worker(
             identity: request.identity.clone(),
         };
         fail(tx, &mut run, failure);
-        // The worker has now seen any updates that a reset has reapplied. `wake` then schedules the next attempt.
+        // The worker has now seen any updates that a reset has reapplied.
         updates::mark_seen(&mut run);
+        // Schedule the next attempt.
         wake(tx, &mut run)?;
     }
 

@@ -174,6 +174,7 @@ pub(crate) fn complete(
     }
 
     if time_out_heartbeat_streak(tx, &mut run, &request) {
+        // Schedule a new task in place of the one that has timed out.
         workflow_task::wake(tx, &mut run)?;
         run.save(tx);
         // The timeout is persisted although the request is refused.
@@ -296,6 +297,7 @@ fn reject(
     if is_fatal {
         lifecycle::terminate(tx, &mut run, Termination::by_history(message.clone()))?;
     } else {
+        // Schedule the task's next attempt.
         workflow_task::wake(tx, &mut run)?;
     }
 
@@ -368,6 +370,7 @@ fn apply(
     request: &RespondWorkflowTaskCompletedRequest,
     command: &log::CompleteWorkflowTask,
 ) -> CommandResult<CompletionSummary> {
+    // Reject a worker whose binary is on the namespace's list of bad binaries.
     check_binary(tx, &request.binary_checksum)?;
 
     let mut task = workflow_task::take(tx, run).unwrap_or_default();
@@ -382,6 +385,7 @@ fn apply(
 
     let completed_event_id = complete_task(tx, run, &mut task, request)?;
     if !has_reapplied_updates && !request.force_create_new_workflow_task {
+        // No task follows for the sake of reapplied updates, so they stop waiting for a worker.
         updates::mark_seen(run);
     }
 
@@ -515,6 +519,7 @@ fn complete_task(
         checksum: &request.binary_checksum,
     };
     let must_redispatch = worker_build::record(tx, run, worker, tx.now(), completed_event_id);
+    // If the run is now on the version of `speculative_target`, an older routing must not send it back.
     run_version::record_speculative_revision(run, speculative_target.as_ref());
     run.record.last_completed_started_event_id = task.started_event_id;
 

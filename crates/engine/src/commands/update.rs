@@ -146,6 +146,7 @@ fn apply_message(completion: &mut Completion<'_, '_>, message: &Message) -> Comm
 
         (Body::Response(response), State::Accepted(record)) => {
             complete(completion, id, response, record);
+            // Schedule the delivery of the update's completion callbacks.
             update_callbacks::completed(completion.tx, completion.run, id)?;
         }
 
@@ -258,6 +259,7 @@ fn accept(
 
     let mut links = Vec::new();
     if let Some(request) = &request {
+        // Store the completion callbacks that came with the request.
         update_callbacks::accepted(tx, run, id, request);
         if tx.has(features::NEXUS) {
             links = links_within_limits(request);

@@ -165,6 +165,7 @@ fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Opt
         return Ok(None);
     }
 
+    // The sender becomes the child's parent, and is told at once if the child has ended already.
     belong_to(tx, run, message)?;
     Ok(Some(execution.first_execution_run_id))
 }
@@ -214,6 +215,7 @@ pub(crate) fn asked(
         return Ok(done());
     }
 
+    // The sender becomes the child's parent, and is told at once if the child has ended already.
     belong_to(tx, last, message)?;
     Ok(MessageOutcome {
         outcome: Some(Outcome::ChildStarted(ChildStarted {

@@ -45,6 +45,7 @@ pub(crate) fn signal(
     };
     let not_found = failed(SignalCause::ExternalWorkflowExecutionNotFound);
 
+    // A workflow that signals itself also gets `not_found`.
     let Some(mut run) = target(tx, message, &signal.run_id)? else {
         return Ok(not_found);
     };
@@ -56,6 +57,7 @@ pub(crate) fn signal(
     if !run.is_open() || (signal.child_workflow_only && !is_child_of(tx, &run, message)) {
         return Ok(not_found);
     }
+    // A run is full if its history has reached the limit of size or of events.
     if run.record.signal_count >= limits::SIGNALS_MAX || run.is_full(tx) {
         return Ok(failed(SignalCause::SignalCountLimitExceeded));
     }
@@ -70,12 +72,16 @@ pub(crate) fn signal(
         sender: Some(sent_by(message)),
     };
     signals::add(tx, &mut run, signal)?;
+    // Schedule a workflow task, unless one is pending.
     workflow_task::wake(tx, &mut run)?;
     run.save(tx);
     Ok(done())
 }
 
 /// Handles `CancelExternal`. For a run that is closed or was asked before, it is a success without effect.
+///
+/// The outcome is a failure if the run does not exist, belongs to the sender's own workflow, or is not the sender's
+/// child although the message requires that.
 pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,

@@ -179,6 +179,7 @@ pub(crate) fn complete(
     let mut record =
         pending.ok_or_else(|| Error::not_found("operation not found: it has ended already"))?;
 
+    // Advance the operation's state machine, write the resulting events, and schedule a workflow task for them.
     let progress = of(&run, &mut record).complete(tx, &or_default(&command.completion))?;
     record_progress(tx, &mut run, record, progress);
     workflow_task::wake(tx, &mut run)?;

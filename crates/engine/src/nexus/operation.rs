@@ -239,6 +239,8 @@ impl Operation<'_> {
             self.record.token_source.clone_from(&report.token_source);
         }
 
+        // An operation that has ended loses its task rows and its timer. Otherwise a call that is now due, such as a
+        // cancellation that waited for the start, is scheduled, and the timer is set again.
         if matches!(progress, Some(Progress::Ended(..))) {
             self.stop(tx)
         } else {
@@ -352,6 +354,7 @@ impl Operation<'_> {
             progress.push(Progress::Started(outcome.links));
         }
 
+        // Remove the operation's task rows and its timer.
         self.stop(tx);
         progress.push(Progress::Ended(end, Vec::new()));
         Ok(progress)

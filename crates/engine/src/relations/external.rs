@@ -95,6 +95,8 @@ pub fn request_id_of_resent(sender_run_id: &str, initiated_event_id: i64) -> Str
 
 /// Sends a signal or a cancel request again that was lost. The sender's history has an outcome for
 /// it already, so the new outcome is not recorded.
+///
+/// Does nothing if the sender still waits for the first outcome. Fails if `event` initiates neither kind of request.
 pub(crate) fn resend(
     tx: &mut Transaction<'_>,
     run: &Run,
@@ -254,7 +256,7 @@ fn record_outcome(
     Ok(())
 }
 
-/// Records the outcome of a `SignalExternal` message in the run that sent it.
+/// Records the outcome of a `SignalExternal` message in the run that sent it, if that is open and still waits.
 #[allow(deprecated)]
 pub(crate) fn signal_answered(
     tx: &mut Transaction<'_>,
@@ -297,7 +299,7 @@ pub(crate) fn signal_answered(
     record_outcome(tx, run, attributes)
 }
 
-/// Records the outcome of a `CancelExternal` message in the run that sent it.
+/// Records the outcome of a `CancelExternal` message in the run that sent it, if that is open and still waits.
 pub(crate) fn cancel_answered(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,

@@ -57,8 +57,7 @@ impl Schedule {
             self.record.buffered.extend(decision.beside.drain(room..));
             self.record.overlap_skipped += decision.skipped;
 
-            // Only the action that starts `alone` is tracked: later ones may have to wait for its end. A trigger or
-            // backfill is manual, and is taken even if the schedule is paused or has no actions left.
+            // Only the action that starts `alone` is tracked: later ones may have to wait for its end.
             let mut was_any_refused = false;
             let alone = decision.alone.into_iter().map(|action| (action, true));
             for (action, tracked) in decision
@@ -67,6 +66,8 @@ impl Schedule {
                 .map(|action| (action, false))
                 .chain(alone)
             {
+                // A trigger or backfill is manual, and always starts. For any other action, `take_action` uses up one
+                // of the remaining actions, and refuses if there is none or the schedule is paused.
                 if action.manual || self.take_action() {
                     self.start(tx, &action, tracked)?;
                 } else {

@@ -57,6 +57,7 @@ pub(crate) fn fire(
         return Ok(empty());
     }
 
+    // A schedule is deleted once it will never act again by itself, and has been idle long enough.
     if schedule.has_expired(tx.now()) {
         schedule.close(tx)?;
     } else {
@@ -87,6 +88,7 @@ impl Schedule {
             tx.note_schedule(ScheduleNote::BufferOverrun);
         }
 
+        // Start the buffered actions that the overlap policies allow.
         self.work_off(tx)?;
 
         let due_ns = self.next_wakeup_ns(tx);

@@ -122,6 +122,7 @@ pub(crate) fn update(
         schedule.skip_until(tx, tx.now());
     }
 
+    // Take the actions that are due, and set the timer.
     schedule.go_on(tx)?;
     schedule.save(tx);
     Ok(empty())

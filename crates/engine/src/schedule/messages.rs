@@ -162,6 +162,7 @@ pub(crate) fn start_answered(
     if was_lost && run_id.is_none() && tx.has(features::REPEATED_STARTS) {
         schedule.give_up(start.number);
     }
+    // Start the actions that waited for this answer, and set the timer.
     schedule.go_on(tx)?;
     schedule.save(tx);
     Ok(())

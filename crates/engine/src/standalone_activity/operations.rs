@@ -139,6 +139,7 @@ fn reset(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &Reset) -> ApplyR
         return Ok(());
     }
 
+    // No attempt is running. A task that waits for a worker is taken out of its queue.
     withdraw(tx, &run.record, &mut run.activity);
     if how.restore_options {
         restore_delay(tx, run);

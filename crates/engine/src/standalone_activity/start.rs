@@ -186,6 +186,7 @@ fn attach(
     attached.push(request.request_id.clone());
     add_callbacks_and_links(tx, &mut run.record, callbacks, links)?;
 
+    // A retry of this request must find the run, as a retry of its own start does.
     ACTIVITIES.link(tx, run.id, &request.request_id);
     run.save(tx);
     Ok(())

@@ -482,6 +482,7 @@ pub(crate) fn start(
 
     if task.attempt == 1 {
         task.started_event_id = run.write(tx, started_event(&task, starter.worker.clone()));
+        // A row of history ends with a Started event, so that a reset can cut the history there.
         run.end_batch();
     } else {
         task.started_event_id = task.scheduled_event_id + 1;
@@ -710,6 +711,7 @@ pub(crate) fn write_start(
     );
     run.end_batch();
 
+    // The task is no longer speculative, and no later command can bring it back as such.
     speculative::end(run, task);
     // An update does not wait for a delayed start, so its task ends the delay.
     end_backoff(tx, run);
@@ -765,7 +767,8 @@ pub(crate) struct TaskFailure {
 }
 
 /// Fails the started task. Only a first attempt writes a Failed event, and later ones are just
-/// counted. The caller schedules the next task.
+/// counted. If the run has a sticky queue, that is cleared and the failure is not counted. The caller schedules the
+/// next task.
 pub(crate) fn fail(tx: &mut Transaction<'_>, run: &mut Run, failure: TaskFailure) {
     debug_assert!(
         run.task_started(),

@@ -42,6 +42,7 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Appl
     if let Some(fork) = fork {
         fork::shift_deadlines(tx, fork, &mut replayed);
     }
+    // Refuse a run that would repeat a message to another workflow, would time out at once, or has ambiguous ids.
     check_can_continue(tx, &replayed)?;
 
     // Loading the current run switches the transaction to its clock, so that of the new run is restored afterwards.

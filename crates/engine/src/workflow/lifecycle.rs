@@ -108,12 +108,14 @@ pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
     let mut details = details_of(tx, id, &attributes);
     details.start_request_id = request_id.clone();
     details.user_metadata = user_metadata.clone();
+    // Below this feature level, callbacks are only stored and never called.
     if !tx.has(features::NEXUS) {
         details.completion_callbacks = unused_callbacks;
     }
     attributes.workflow_execution_expiration_time = time(record.execution_deadline_ns);
 
     let mut run = Run::new(id, record, details);
+    // The run begins on the worker version that it inherits, or that its override names.
     begin_on_version(tx, &mut run, &attributes);
     if tx.has(features::NEXUS) {
         // These callbacks come with the start, so they have no id of an attaching request.
@@ -290,6 +292,7 @@ pub(crate) fn close(
 
     run.record.status = closure.status as i32;
     run.record.close_ns = tx.now();
+    // Lists show the status, so the visibility record must be written again.
     run.mark_listed();
 
     run.drop_buffer(tx)?;
@@ -365,6 +368,7 @@ pub(crate) fn remove_tasks_and_timers(
         run.record.clock = Some(clock);
     }
 
+    // Remove the tasks and timers of pending activities, user timers and Nexus operations.
     drop_pending(tx, run)
 }
 
@@ -512,6 +516,7 @@ pub(crate) fn successor(
 ) -> ApplyResult<Successor> {
     let run_id = tx.new_run_id();
 
+    // The backoff is extended if this run was very short, which slows down a chain that loops.
     attributes.first_workflow_task_backoff = duration(paced_backoff(tx, run, backoff));
     attributes.continued_execution_run_id = run.record.run_id.clone();
 
@@ -733,6 +738,7 @@ pub(crate) fn time_out(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) 
 
     sometimes!("workflow: timed out");
     run.record.run_timer_ns = 0;
+    // Fail a started workflow task, and write the buffered events.
     force_task_closed(tx, run)?;
 
     // The execution timeout ends the whole chain, and the run timeout only this run.

@@ -66,6 +66,8 @@ impl Past {
     }
 
     /// Checks and records the events that begin and end a run: its start, a reset, and its close, which is refused unless `may_close`.
+    ///
+    /// `read_any` calls it for each written event of a history that a client supplies for an import or a migration.
     fn track_run(
         &mut self,
         workflow_id: &str,

@@ -93,6 +93,7 @@ pub(crate) fn unpause(
         activity.last_failure = last_failure.filter(|_| tx.has(features::FAITHFUL_DETAILS));
     })?;
 
+    // The task that follows a pause is a first attempt, even if earlier ones have failed.
     if run.record.workflow_task.is_none() && tx.has(features::FAITHFUL_DETAILS) {
         run.record.next_task_attempt = 1;
     }

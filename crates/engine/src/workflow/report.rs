@@ -106,7 +106,7 @@ pub(crate) fn event(
     Ok(None)
 }
 
-/// What a parent is told of the event that ended its child.
+/// What a parent is told of the event that ended its child. `None` for any other event, including a continue-as-new.
 fn close_of(event: Attributes) -> Option<Close> {
     Some(match event {
         Attributes::WorkflowExecutionCompletedEventAttributes(a) => {

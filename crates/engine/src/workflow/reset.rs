@@ -111,6 +111,7 @@ pub(crate) fn reset(
     );
     // Add the outcomes that the base run got later for children and messages that were pending at the reset point.
     catch_up(tx, &mut replayed, base.id)?;
+    // Record in the base run that it was reset to the new one.
     link_base(tx, base.id, id)?;
 
     for (first_event_id, batch) in &prefix.batches {
@@ -118,9 +119,11 @@ pub(crate) fn reset(
     }
     let mut run = store(tx, replayed)?;
 
-    // Reapply later signals and updates. The callbacks of an update that is not reapplied get a failure.
+    // Reapply later signals and updates.
     reapply(tx, &mut run, base.id, request)?;
+    // Record which handler gave the token of each started Nexus operation.
     token_sources::restore(tx, &run, Some(base.id))?;
+    // The callbacks of an update that was not reapplied get a failure.
     update_callbacks::fail_dropped(tx, &mut run)?;
     apply_post_reset_operations(tx, &mut run, request)?;
 

@@ -73,6 +73,7 @@ pub(crate) fn signal(
         sender: None,
     };
     add_from_client(tx, &mut run, signal)?;
+    // Schedule a workflow task, unless one is pending.
     workflow_task::wake(tx, &mut run)?;
 
     let reply = signal_reply(tx, &run, request);
@@ -145,6 +146,7 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> Ap
     run.remember_signal(tx, &request_id, event_id)?;
     requests::remember(tx, Kind::Signal, &request_id, run.id);
 
+    // If too many events are buffered, the started workflow task fails, so that they can be written.
     flush_overfull_buffer(tx, run)
 }
 

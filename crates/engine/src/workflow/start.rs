@@ -102,7 +102,7 @@ pub(crate) fn start_workflow(
     let mut eager_task = None;
     if is_eager {
         // The caller's own worker gets the first task with the reply, so the task bypasses its queue.
-        // It continues no streak of heartbeats, hence the 0.
+        // The 0 is the time at which a streak of workflow task heartbeats began, and means that there is none.
         workflow_task::schedule_undispatched(tx, &mut run, 0)?;
         let starter = Starter {
             identity: &request.identity,
@@ -117,6 +117,7 @@ pub(crate) fn start_workflow(
             "a repeated start would not know the task that began with its run"
         );
     } else {
+        // Schedule the first task, unless a start delay or a cron schedule postpones it.
         workflow_task::wake(tx, &mut run)?;
         debug_assert!(
             run.record.workflow_task.is_some() || run.record.first_task_backoff,

@@ -171,7 +171,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         })
     }
 
-    /// Read-modify-write of a key, given by name or id, retried on conflict.
+    /// Read-modify-write of a key, given by name or id, retried on conflict. Returns the key's record after the change.
     async fn change_key(
         &self,
         caller: &Caller,

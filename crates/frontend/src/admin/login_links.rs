@@ -49,6 +49,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let now = R::wall_clock();
         let expiry = now + Duration::from_secs(GOOD_FOR_S.cast_signed());
         let mut link = link_of(caller, &secret, expiry);
+        // A link that is requested with an API key gives no more rights than that key, and ends with it.
         if let Some(key) = self.0.service.access().keys.get(&caller.key_id) {
             bind_to_key(&mut link, key);
         }

@@ -222,6 +222,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         match resolution {
             Ok(Some(Identity { caller, rate, .. })) => {
+                // The live nodes share the caller's rate limit. Responses of workers are counted, but never refused.
                 if let Some(rate) = rate
                     && !rate.admits(policy::is_limited(method), self.service.living_nodes(), now)
                 {
@@ -328,6 +329,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                     entry
                 }
             };
+            // Unless `may_be_stale`, a cached API key is not accepted if this node may have missed its revocation.
             return Some(self.resolution_of(&entry, credentials.may_be_stale));
         }
 

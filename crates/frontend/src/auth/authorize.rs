@@ -50,7 +50,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         request: &dyn AnyRequest,
     ) -> CallResult<()> {
         if let Some(caller) = &origin.caller {
-            // The caller was authenticated by the request's headers, and may have held back its body for long.
+            // The caller was authenticated when the headers arrived, and the body may have come much later. So only
+            // the roles count that its API key still has.
             self.check(policy, &self.current_caller(caller), request)?;
         }
 
@@ -67,6 +68,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let Some(rate) = self.auth.namespace_limiter(request.namespace()) else {
             return Ok(());
         };
+        // The live nodes share the namespace's rate limit. A method that is not limited is counted, but never refused.
         let nodes = self.service.living_nodes();
         if rate.admits(policy.is_limited, nodes, R::wall_clock()) {
             Ok(())

@@ -120,6 +120,7 @@ pub(crate) fn start(
         }
     }
 
+    // Draw a run id, make that run the current one, and record the request id for retries.
     let run = OPERATIONS.begin(tx, &request.request_id);
     let mut record = StandaloneOperationRecord {
         run_id: run.to_string(),
@@ -132,6 +133,7 @@ pub(crate) fn start(
         links: request.links.clone(),
         ..StandaloneOperationRecord::default()
     };
+    // Schedule the call that starts the operation, and set its timer.
     of(&mut record).dispatch(tx);
     save(tx, record)?;
     Ok(response(run.to_string(), true))
@@ -235,6 +237,7 @@ pub(crate) fn terminate(
         return Err(Error::FailedPrecondition(text).into());
     }
 
+    // Remove the operation's task rows and its timer.
     of(&mut record).stop(tx);
     let info = FailureInfo::TerminatedFailureInfo(TerminatedFailureInfo {
         identity: request.identity.clone(),

@@ -292,7 +292,7 @@ pub(crate) fn found_by(activity: &ActivityRecord, command: &StartActivityTask) -
 }
 
 /// Starts an attempt for the worker `identity` and its poll `request_id`: removes the task row, and
-/// arms the timeouts of a running attempt.
+/// arms the timeouts of a running attempt. `home` is the workflow's run or the standalone run that has the activity.
 pub(crate) fn start(
     tx: &mut Transaction<'_>,
     home: &dyn Home,

@@ -225,7 +225,7 @@ fn prepare_retry(
     failure: Failure,
     backoff_ns: i64,
 ) {
-    // Ending the attempt clears the flag of a pending reset.
+    // A pending reset starts the count again. Its flag is read first, because `end_attempt` clears it.
     let is_reset = is_reset_pending(activity);
     activity.attempt = if is_reset {
         1
@@ -237,7 +237,7 @@ fn prepare_retry(
     activity.attempt_scheduled_ns = tx.now().saturating_add(backoff_ns);
     activity.last_failure = Some(limit_failure_size(tx, activity, failure));
 
-    // Any other retry is dispatched by the timer, even without a backoff.
+    // After a reset the attempt is dispatched at once. Any other retry waits for the timer, even without a backoff.
     if is_reset {
         dispatch(tx, home, activity);
     }

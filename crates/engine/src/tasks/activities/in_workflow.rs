@@ -202,6 +202,7 @@ pub(crate) fn start_polled(
 
     // The queue must not be paused, and if it has a concurrency limit, the poll needs a permit.
     claims::check(tx, &activity, command.permit)?;
+    // A rule of the namespace may pause the activity. `keep` persists the pause although the poll is refused.
     if pause_by_rule(tx, &mut run, &mut activity)? {
         run.save(tx);
         tx.keep();
