@@ -82,6 +82,9 @@ impl Condition {
     /// The columns are the variants of [`CommandKind`], in their order. `Entry` refuses a command only where it enters,
     /// so one that has entered before can finish. `Refuse` makes the leader refuse it too. `Wait` delays it until the
     /// condition ends.
+    ///
+    /// The first six rows keep a primary from working beside a standby that is, or may be, promoted in its place. A
+    /// *fence* stops the primary for that, and a *lease* limits how long it works without finding the archive open.
     #[must_use]
     #[rustfmt::skip]
     pub const fn verdict(self, kind: CommandKind) -> Verdict {
@@ -99,7 +102,9 @@ impl Condition {
             Self::PromotionUnchecked =>   [Entry,  Entry,  Entry,   Entry,  Entry,  Entry,  Entry,  Run,    Run,    Run],
             // A restored cluster is held until an operator releases it. Operators can already say what must not resume.
             Self::Restored =>             [Entry,  Entry,  Entry,   Run,    Run,    Entry,  Entry,  Run,    Run,    Run],
+            // A namespace is held during its migration from another cluster.
             Self::NamespaceHeld =>        [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
+            // A split is handing the command's slot, its range of entities, to another shard.
             Self::SlotFrozen =>           [Wait,   Wait,   Wait,    Wait,   Wait,   Wait,   Wait,   Run,    Run,    Run],
             // What frees space, or ends work that was handed out, goes on.
             Self::DiskFull =>             [Run,    Entry,  Entry,   Entry,  Run,    Run,    Run,    Run,    Run,    Run],

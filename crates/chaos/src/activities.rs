@@ -86,11 +86,13 @@ impl<R: Runtime> Chaos<R> {
     ) -> Result<PollActivityTaskQueueResponse, Status> {
         let task: PollActivityTaskQueueResponse =
             next.call("PollActivityTaskQueue", &request).await?;
+        // An empty poll, a type that is spared from faults and an unknown workflow pass unchanged.
         let Some(attempt) = self.attempt_of(&task) else {
             return Ok(task);
         };
 
-        // An activity that fails by itself may need every attempt that its policy allows.
+        // An activity that fails by itself may need every attempt that its policy allows. `profile.retried` has the
+        // types that needed more than one in earlier runs of the tests.
         let needs_attempts = task
             .retry_policy
             .as_ref()
@@ -143,7 +145,8 @@ impl<R: Runtime> Chaos<R> {
     }
 
     /// Handles RespondActivityTaskCompleted, and injects at most one fault. `fail` turns the result into a final
-    /// failure, and `again` into one that is retried. `timeout` drops it, and `late` delays it.
+    /// failure, and `again` into one that is retried. `timeout` drops it, and `late` delays it. After the first three,
+    /// the worker gets NOT_FOUND.
     pub(crate) async fn complete_activity(
         &self,
         request: RespondActivityTaskCompletedRequest,
@@ -151,6 +154,7 @@ impl<R: Runtime> Chaos<R> {
     ) -> Result<(), Status> {
         let attempt = self.state().attempts.remove(&request.task_token);
         if let Some(attempt) = attempt {
+            // `strike` returns the fault's delay if the plan injects that fault here, and otherwise `None`.
             let strike = |kind| self.strike(kind, &attempt.run_id, &attempt.place);
             if strike(Kind::Fail).is_some() {
                 give_up(&request.namespace, request.task_token, true, next).await?;

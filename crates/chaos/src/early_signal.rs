@@ -35,6 +35,8 @@ impl<R: Runtime> Chaos<R> {
         next: &Next,
     ) -> bool {
         let run_id = task.workflow_execution.clone().unwrap_or_default().run_id;
+        // `profile.unsignalled` has the workflows that got no signal in earlier runs of the tests, so waiting for one
+        // would only cost time.
         let expects_signal = self
             .state()
             .workflows
@@ -58,7 +60,7 @@ impl<R: Runtime> Chaos<R> {
 
         R::spawn_supervised("withheld task", async move {
             let started_at = R::Instant::now();
-            // An update or a query ends the wait, too.
+            // The run counts as called once it has got a signal, an update or a query. Each of them ends the wait.
             let is_called = || {
                 chaos
                     .state()

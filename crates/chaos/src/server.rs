@@ -65,6 +65,7 @@ impl<R: Runtime> Chaos<R> {
     /// it. Returns its delay if so, and then the caller must inject it. Each fault strikes only once.
     pub(crate) fn strike(&self, kind: Kind, run_id: &str, place: &str) -> Option<Duration> {
         let mut state = self.state();
+        // `chain` is the workflow across all its runs. Unknown runs and the types that the plan spares get no faults.
         let (chain, run) = state
             .workflows
             .get(run_id)

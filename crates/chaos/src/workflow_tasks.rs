@@ -177,8 +177,9 @@ impl<R: Runtime> Chaos<R> {
         Some(place)
     }
 
-    /// Decides whether the Started event of a task suggests continue-as-new. Once suggested, it stays so for
-    /// the rest of the run, as when a history has grown.
+    /// Decides whether the Started event of a task suggests continue-as-new, by the fault `suggest`. Once suggested, it
+    /// stays so for the rest of the run, as when a history has grown. At most `SUGGESTIONS_MAX` runs of a workflow get
+    /// it. The event is only remembered here, and `show_suggestions` changes it.
     fn suggest(&self, run_id: &str, place: &str, started: &HistoryEvent) {
         let current = self
             .state()
@@ -272,6 +273,7 @@ impl<R: Runtime> Chaos<R> {
         request: &mut RespondWorkflowTaskCompletedRequest,
         next: &Next,
     ) -> Result<RespondWorkflowTaskCompletedResponse, Status> {
+        // `strike` returns the fault's delay if the plan injects that fault here, and otherwise `None`.
         let strike = |kind| self.strike(kind, &task.execution.run_id, &task.place);
         let ends_run = request.commands.iter().any(|command| {
             use CommandType as C;
@@ -298,6 +300,7 @@ impl<R: Runtime> Chaos<R> {
             reschedule(&request.namespace, request.task_token.clone(), next).await?;
             return Err(gone());
         }
+        // A dropped completion times out in real time, so the timeout must be short. For a delay it must be long.
         if may_fail && task.timeout <= DROPPED_UP_TO && strike(Kind::Timeout).is_some() {
             return Err(gone());
         }

@@ -476,6 +476,7 @@ impl ChangeContext<'_> {
         stored: Option<DeploymentRecord>,
         set: &SetCurrentBuild,
     ) -> Result<ChangeOutcome, Refusal> {
+        // With `may_be_new`, a deployment or a version that does not exist yet is created.
         let mut record = self.deployment_to_route(stored, set.may_be_new)?;
         let mut routing = record.routing.clone().unwrap_or_default();
         let previous = routing.current_build_id.clone();
@@ -532,6 +533,7 @@ impl ChangeContext<'_> {
         stored: Option<DeploymentRecord>,
         set: &SetRampingBuild,
     ) -> Result<ChangeOutcome, Refusal> {
+        // With `may_be_new`, a deployment or a version that does not exist yet is created.
         let mut record = self.deployment_to_route(stored, set.may_be_new)?;
         let mut routing = record.routing.clone().unwrap_or_default();
         let before = routing.ramp.clone();

@@ -89,6 +89,9 @@ impl Location {
     /// Lists a page of the archived runs that match, the last closed first, beginning behind `after`. Also returns
     /// where the next page begins, if there is one. Reads only within the filter's `CloseTime`.
     ///
+    /// Runs are stored in *batches*, one for each upload and day. A position is a place in the order of the list, so a
+    /// greater position has an earlier close time.
+    ///
     /// # Errors
     /// If the store is unreachable, or an object is damaged.
     pub async fn list(
@@ -114,8 +117,8 @@ impl Location {
                 continue;
             }
             for batch in Batch::among(&self.entries(&format!("{}/{day}", folder.0)).await?) {
-                // Batches come in the order of their first positions, so no later one has an
-                // earlier row.
+                // Batches come in the order of their first positions, so no later one has an earlier row. The search
+                // ends at one that is older than the filter allows, or that begins behind the end of a full page.
                 let first = ListPosition::before(batch.last_close_ns);
                 if batch.last_close_ns < span.from_ns || !page.reaches(&first) {
                     break 'days;

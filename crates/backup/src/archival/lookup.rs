@@ -62,6 +62,8 @@ impl Location {
         for day in days {
             let is_last = Some(&day) == last_day.as_ref();
             let day = format!("{}/{day}", folder.0);
+            // `indexed` has the batches that an index names for this run, which need no further index. A batch's
+            // stem is the name of its objects without the extension.
             let Candidates { batches, indexed } = self.candidates(folder, &day, run_id).await?;
             let mut index = Pairs::new();
 

@@ -69,6 +69,8 @@ impl Archive {
         copies.sort_by_key(|copy| (copy.unbroken_since, copy.groups.values().sum::<u64>()));
         let mut pairs = Vec::new();
         for (from, to) in copies.iter().zip(copies.iter().skip(1)) {
+            // Copies with the same `unbroken_since` belong to one stretch of the log without gaps. `last` is the
+            // number of the first log part with which the log has all that `to` contains.
             if from.unbroken_since == to.unbroken_since
                 && let Some(last) = self.part_that_reaches(to).await?
             {
@@ -222,6 +224,7 @@ impl Archive {
         // Up to where each group was compared.
         let mut reached: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
         read_rows(self, &pair.to, async |group, rows| {
+            // The group's keys begin at `from`, and `position` is the key of its applied position.
             let (state, from, _, position) = shard(group).range();
             let from = reached.remove(&group).unwrap_or(from);
             let Some((last, _)) = rows.last() else {

@@ -231,9 +231,9 @@ impl Archive {
         self.path(&self.name(&copy.part(number)))
     }
 
-    /// Downloads an object of a copy, checks that it is the one that the copy lists, and returns its
-    /// blocks. If it is encrypted and there is no key, only its checksum is compared, and the result
-    /// is empty.
+    /// Downloads one of the numbered objects, or parts, that hold a full copy's rows. Checks that it is the one that
+    /// the copy lists, and returns its blocks. If it is encrypted (`sealed`) and there is no key, only its checksum is
+    /// compared, and the result is empty.
     pub(super) async fn part_of_copy(
         &self,
         copy: &Copy,

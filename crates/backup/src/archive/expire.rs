@@ -79,6 +79,7 @@ impl Archive {
             let Some(name) = folder.name.rsplit('/').next() else {
                 continue;
             };
+            // An incomplete copy counts as abandoned once it is older than `ABANDONED_AFTER_NS`.
             // Names sort chronologically.
             let is_abandoned = !complete.contains(name) && name < abandoned_before.as_str();
             if old.contains(name) || is_abandoned {

@@ -62,6 +62,7 @@ impl Archive {
             });
         }
 
+        // The copy contains everything up to the log part numbered `copy.after`.
         let parts: Vec<u64> = self.parts_from(copy.after + 1).await?.into_keys().collect();
         let reached = self.count_parts_up_to(&parts, copy, at_ns).await?;
 
@@ -95,7 +96,8 @@ impl Archive {
             }
         }
 
-        // If the log breaks right after that point, what happened up to the requested time is unknown.
+        // If the log breaks right after that point, what happened up to the requested time is unknown. A part with
+        // another `unbroken_since` lies behind such a gap.
         if let Some(next) = parts.get(reached)
             && self.part(*next).await?.content.unbroken_since != copy.unbroken_since
             && at_ns > point.taken_ns
@@ -245,6 +247,7 @@ async fn replay_log(
     })
     .await?;
 
+    // Resume after the last log part that an earlier attempt has applied whole, or else begin at the copy.
     let begin = match &progress.log_part {
         None => end_of_copy(archive, copy).await?,
         Some((number, sum)) => {

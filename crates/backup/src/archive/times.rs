@@ -59,6 +59,8 @@ impl Archive {
         next: Option<&Copy>,
         end: Option<&End>,
     ) -> Result<i64, Problem> {
+        // `unbroken_since` is the number of the first part in a stretch of the log without gaps. The copy itself
+        // contains everything up to the part `copy.after`.
         let mut last = match (next, end) {
             (Some(next), _) => next.unbroken_since.saturating_sub(1),
             (None, Some(end)) => end.number,
@@ -74,6 +76,7 @@ impl Archive {
                 // This part ends before the copy's rows, and so do all earlier ones.
                 break;
             } else if part.is_complete {
+                // This is the last part of a restore point, which may have several.
                 return Ok(part.taken_ns.max(copy.taken_ns));
             } else {
                 last -= 1;

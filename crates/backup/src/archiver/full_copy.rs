@@ -56,6 +56,7 @@ impl FullCopy {
         let mut bytes_read = 0;
         let mut bytes_written = 0;
 
+        // The writer is *whole* once it has taken all rows, and *full* when it has gathered enough for the next object.
         while !writer.is_whole() {
             let part = self.parts.next().await.ok_or(ArchiverError::TooFewRows)??;
             bytes_read += part.rows.len() as u64;

@@ -38,6 +38,7 @@ impl Archiver {
     /// Tries once to renew the lease, without which this node refuses work. It is renewed if no promoted standby has
     /// closed the archive; otherwise this cluster is fenced as superseded. Returns the pause before the next attempt.
     pub(super) async fn renew_lease<R: Runtime>(&self) -> Duration {
+        // Without an archive that has a lease there is nothing to renew.
         let Some(record) = self.leased_record() else {
             self.node.drop_unneeded_archive_lease();
             return self.schedule.reopen_after();
@@ -60,6 +61,7 @@ impl Archiver {
             }
             Ok(Ok(Some(successor))) => {
                 if fence.phase() != Phase::Superseded {
+                    // With the earlier epoch, this fails if an operator has changed the fence meanwhile.
                     let _retried_at_next_renewal = self.supersede(fence.epoch, successor).await;
                 }
                 period
@@ -69,6 +71,7 @@ impl Archiver {
             // store's error.
             Ok(Err(_)) | Err(_) => {
                 let peer_lease = self.node.archive_lease_of_peers().await;
+                // `begun_ns` identifies an archive, so a lease on an earlier one does not count.
                 let peer_lease = peer_lease.filter(|lease| lease.begun_ns == record.begun_ns);
                 sometimes!(peer_lease.is_some(), "lease: taken from another node");
                 if let Some(lease) = peer_lease {

@@ -231,7 +231,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             || self.log_bytes > LOG_BYTES_MIN.get().max(copy.bytes / 2)
     }
 
-    /// Uploads the log up to a restore point, in one part or in several.
+    /// Uploads the log up to a restore point, in one part or in several. Returns `LogPurged` if the archive cannot be
+    /// continued, because the node no longer has the next entries, or the archived log has not begun.
     async fn upload(&mut self, point: &BackupPoint) -> Result<UploadOutcome, ArchiverError> {
         let Some(mut next) = self.end.as_ref().map(End::next) else {
             return Ok(UploadOutcome::LogPurged);
@@ -242,6 +243,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             sometimes!(after.is_none(), "archive: the log of a new shard began");
             let mut deadline = R::Instant::now() + APPLY_TIMEOUT.get();
             while after.is_none_or(|after| after < group.applied) {
+                // `part` is a piece of one group's Raft log. `next` is the archive's part that collects such pieces.
                 let part = self
                     .archiver
                     .node
@@ -386,6 +388,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                 .collect(),
         ));
 
+        // A complete part is the last one of its restore point. That point can be restored only from a full copy with
+        // no gap in the log after it, which an equal `unbroken_since` shows.
         if end.is_complete {
             let base_copy = self
                 .copies

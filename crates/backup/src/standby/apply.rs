@@ -97,6 +97,7 @@ impl Standby {
         in_parallel::<R>(work.collect()).await?;
 
         let position = &mut self.position;
+        // `end` is the part's header, and `end.sum` its checksum, by which the next part refers to it.
         let end = part.end();
         position.part = (number, end.sum.clone());
         // The part becomes the standby's restore point only if it completes one that is not older than the full copy.

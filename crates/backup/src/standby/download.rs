@@ -145,7 +145,8 @@ impl Standby {
         Ok(())
     }
 
-    /// Downloads the next parts into the spool. Returns whether the archive has no more.
+    /// Downloads the next log parts into the spool, the local store in which they wait to be applied. Returns whether
+    /// the archive has no more; false if the download has stopped at its limit of bytes.
     ///
     /// A missing part is taken for the end of the log. With `should_list`, the log is also listed, which
     /// reveals a part that is missing because it has expired.

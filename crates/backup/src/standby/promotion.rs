@@ -155,8 +155,11 @@ impl Standby {
             .content)
     }
 
-    /// Closes the archive, applies what is left of it, and waits out the primary's lease. Then it persists the outcome, after
-    /// which the promotion can only go forward.
+    /// Closes the archive, applies what is left of it, and waits out the primary's lease. Then it persists the outcome,
+    /// after which the promotion can only go forward.
+    ///
+    /// To *close* the archive is to append a log part that names the new cluster, at which the primary stops. The
+    /// *lease* is how long the primary works on after it last found the archive open.
     async fn decide<R: Runtime>(&mut self, mode: PromotionMode) -> Result<Promotion, StandbyError> {
         // A standby that has no restore point yet must not close the archive.
         self.point()?;
@@ -171,6 +174,7 @@ impl Standby {
         // The closing part has the lease of the archive's end, which a standby behind a gap does not reach.
         let mut closing_part = None;
         if mode != PromotionMode::WithoutArchive {
+            // The primary does not read a replica of its object store, so closing one would not stop it.
             promotion.is_replica = self.archive.is_replica().await?;
             if promotion.is_replica && !self.allows_replica {
                 sometimes!("standby: promotion through a replica refused");
@@ -189,14 +193,17 @@ impl Standby {
             forced,
             ..
         } = &self.position;
+        // `forced` has the reason if this promotion has had to discard entries that fail here.
         promotion.warnings.extend(forced.clone());
         promotion.level = *level;
         promotion.shards = copy.shards;
         promotion.replicas = copy.replicas;
+        // A primary that was fenced at the last restore point has acknowledged nothing after it.
         promotion.is_lossless =
             promotion.point.is_fenced && promotion.is_closed && promotion.warnings.is_empty();
         promotion.archive_end = self.last_part().0;
 
+        // Report the workflows whose entries were discarded here without the primary's confirmation.
         for group in &promotion.point.groups {
             let discarded = self.rows.shard(group.group).discards()?.unconfirmed;
             promotion.incomplete_workflows.extend(

@@ -215,10 +215,12 @@ impl CommitFloor {
             // The lock must be released before the sleep below.
             {
                 let mut inquiry = lock(&self.inquiry);
+                // There is no inquiry any more once the replica has led or followed.
                 let Some(inquiry) = inquiry.as_mut() else {
                     return;
                 };
 
+                // `awaited` has the candidates and leaders that have called this replica, and so are known to run.
                 let is_running = |node: &u64| {
                     starting.contains(node) || slow.contains(node) || inquiry.awaited.contains(node)
                 };

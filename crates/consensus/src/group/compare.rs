@@ -61,7 +61,8 @@ fn majority(digests: &BTreeMap<u64, u64>, members: usize) -> Option<u64> {
 
 impl<R: Runtime, M: Machine> Group<R, M> {
     /// As the leader: compares the rows of all replicas at one position of the log. A replica that differs from the
-    /// majority goes into quarantine, also this node's own. Returns when all have answered, or after `timeout`.
+    /// majority goes into quarantine, also this node's own: it serves nothing until it is rebuilt from another one.
+    /// Returns when all have answered, or after `timeout`.
     ///
     /// # Errors
     /// As [`Group::propose`]; [`Error::Unknown`] if the rows here could not be hashed in time.

@@ -58,7 +58,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 
         // A quiesced group, which is idle and sends no heartbeats, must first confirm its leader.
         self.wake().await?;
-        // Allow for two election timeouts, and for the disk syncs that an election needs.
+        // Allow for two election timeouts, and for the disk syncs that an election needs. `take` estimates how long
+        // one sync takes.
         let deadline = R::Instant::now()
             + 2 * self.0.config.election.1
             + ELECTION_SYNCS * self.0.node_log.syncs().take();
@@ -142,7 +143,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             let matched = positions.peers.get(&node).copied().flatten();
             let last = positions.last.unwrap_or(0);
 
-            // A node that needs purged entries is too far behind, however few they are.
+            // A node that needs purged entries is too far behind, however few they are. `cut_to` gives the index after
+            // which the log has at most that many bytes.
             let lowest_match = {
                 let tail = self.0.log.tail();
                 tail.sizes()

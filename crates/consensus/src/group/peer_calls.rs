@@ -289,15 +289,17 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             let members = metrics.membership_config.membership();
             let is_voter = members.voter_ids().any(|id| id == metrics.id);
 
-            // A replica in quarantine lets all others stand first.
+            // A replica in quarantine, whose rows are in doubt, lets all others stand first.
             let is_quarantined = self.quarantine.is_active();
             let mut extra_wait = if is_quarantined {
                 4 * self.timeout.wait.1
             } else {
                 Duration::ZERO
             };
+            // It is electing if it has voted for a node that is not known to lead yet.
             let is_electing = self.is_electing(&metrics.vote);
-            // The candidate that got this replica's vote needs time for the syncs of its election.
+            // The candidate that got this replica's vote needs time for the syncs of its election. `take` estimates how
+            // long one sync takes.
             if is_electing {
                 extra_wait += ELECTION_SYNCS * self.syncs.take();
             }
@@ -348,6 +350,8 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
                     extra_wait + self.heartbeat_delay(&metrics.vote),
                 )
             {
+                // The election timeout has expired. `heartbeat_delay` has extended it if the leader's heartbeats wait
+                // behind a large message.
                 Due::Election
             } else {
                 Due::Nothing
@@ -794,9 +798,11 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if held > vote {
             return Ok(snapshot::answer(&held));
         }
+        // Refuse a leader whose log has diverged from the one here, or that a known later commit rules out.
         self.check_leader(vote, std::iter::empty())?;
 
-        // An install holds the lock, and its parts must not be discarded.
+        // `incoming` is the snapshot that is being received. An install holds its lock, and then its parts must not be
+        // discarded.
         let mut incoming = self
             .incoming
             .try_lock()
@@ -831,7 +837,8 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             .filter(|(snapshot, _)| (snapshot.from, snapshot.transfer) == (from, part.transfer));
         let (snapshot, staged) = snapshot.ok_or_else(|| "a part of another transfer".to_owned())?;
 
-        // If the part does not fit, the transfer fails, and all that can be deleted makes room for the next one.
+        // `staged` counts the parts against the free disk space. If this one does not fit, the transfer fails. The
+        // staged parts, and perhaps the rows that the snapshot would replace, are deleted to make room for the next.
         if let Err(full) = staged.add(part.rows.len()) {
             self.delete_stale_rows(snapshot).await?;
             if incoming
@@ -900,9 +907,10 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let store = self.machine.range().store;
         R::disk(move || store.flush()).await.map_err(to_refusal)?;
 
-        // A state that was requested for a rebuild bypasses openraft: the log here may go beyond it, and after a snapshot it
-        // would count as ending with it.
+        // A replica whose rows are in doubt (in quarantine) requests a state to rebuild them. That state bypasses
+        // openraft: the log here may go beyond it, and after a snapshot it would count as ending with it.
         if self.quarantine.has_requested(end.transfer) {
+            // Meanwhile the replica may have become sound again, or dormant because it is no member any more.
             if !self.quarantine.is_active() || self.quarantine.is_dormant() {
                 self.write(install::discard(self.group))
                     .await

@@ -393,6 +393,7 @@ impl<R: Runtime> Writer<R> {
             sometimes!("log: about to sync");
             store.sync()
         };
+        // `take` estimates how long the next sync takes.
         let is_brief =
             is_lone_client && bytes <= BRIEF_BYTES.get() && self.syncs.take() <= BRIEF_SYNC.get();
         let written = if is_brief {

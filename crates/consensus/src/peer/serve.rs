@@ -56,7 +56,8 @@ async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSema
         checked: peers.0.names.changes(),
     };
 
-    // A refusal that is due to the certificate is a mistake in the set-up, which operators must hear of.
+    // A refusal that is due to the certificate is a mistake in the set-up, which operators must hear of. A member
+    // that is being removed (`is_leaving`) is expected to be refused.
     let admitted = peers.0.admits(&caller.hello, caller.certificate.as_deref());
     if let Err(reason) = &admitted
         && admitted == caller.check_certificate(&peers.0)
@@ -184,10 +185,12 @@ async fn answer_calls<R: Runtime>(
         let frame = reader.next_with_progress(progress).await?;
         *lock(heard) = R::Instant::now();
 
+        // The node may have been banned, or its certificate refused, since it connected.
         if caller.has_lost_admission(inner) {
             return Ok(());
         }
         let hello = &caller.hello;
+        // A hello to node 0 only asks which node is here, and is no sign of a working link.
         if hello.to != 0 {
             inner.called_by(hello.from);
         }

@@ -109,7 +109,8 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         Ok(())
     }
 
-    /// Applies entries. A replica in quarantine skips them, and applies them from its log when it is rebuilt.
+    /// Applies entries. A replica in quarantine, whose rows are in doubt, skips them, and applies them from its log
+    /// when it has been rebuilt from another replica. `skipped` records the index of the last such entry.
     async fn apply_or_skip(
         &mut self,
         entries: Vec<LogEntry>,
@@ -293,13 +294,15 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         Ok(())
     }
 
-    /// Replaces the state of this replica, which is in quarantine, by another replica's, and applies the later entries
-    /// from the log here.
+    /// Replaces the state of this replica, whose rows are in doubt (in quarantine), by another replica's, which is
+    /// `staged` on disk and has the applied position `new`. Then applies the later entries from the log here.
     pub async fn rebuild(
         &mut self,
         staged: StagedSnapshot,
         new: AppliedPosition,
     ) -> Result<(), StorageError> {
+        // During the quarantine, committed entries were skipped instead of applied. This is the last one that openraft
+        // has handed over.
         let last_skipped = self
             .skipped
             .max(self.position.applied.map(|applied| applied.index))

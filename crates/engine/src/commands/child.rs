@@ -102,6 +102,7 @@ fn initiated_attributes(
         given => given,
     };
 
+    // From this feature level on, an override in the deprecated form is converted to the current one.
     let given_override = attributes.versioning_override.as_ref();
     let versioning_override = if tx.has(features::WORKFLOW_VERSIONS) {
         given_override.map(versioning::newest)

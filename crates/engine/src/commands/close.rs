@@ -85,6 +85,7 @@ pub(super) fn complete(
         Attributes::WorkflowExecutionCompletedEventAttributes(event),
     );
 
+    // If the workflow is a child, its parent gets this outcome, unless another run follows.
     let parent_report = Close::Completed(ChildWorkflowExecutionCompletedEventAttributes {
         result: attributes.result.clone(),
         ..Default::default()
@@ -133,6 +134,7 @@ pub(super) fn fail(
         Attributes::WorkflowExecutionFailedEventAttributes(event),
     );
 
+    // If the workflow is a child, its parent gets this outcome, unless another run follows.
     let parent_report = Close::Failed(ChildWorkflowExecutionFailedEventAttributes {
         failure: Some(failure.clone()),
         retry_state: retry_state as i32,
@@ -220,6 +222,7 @@ pub(super) fn continue_as_new(
         Attributes::WorkflowExecutionContinuedAsNewEventAttributes(event),
     );
 
+    // The workflow goes on in the next run, so its end is not reported to a parent yet.
     let closure = RunClosure::followed(Status::ContinuedAsNew);
     lifecycle::close(completion.tx, completion.run, closure)?;
     lifecycle::begin_successor(completion.tx, completion.run, successor)?;
