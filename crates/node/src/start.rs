@@ -553,6 +553,7 @@ async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), 
             Some(_) => continue,
         };
 
+        // A fence stops a primary cluster from changing, so that its standby can take over.
         if node.state().holds.active_fence().is_some() {
             tracing::warn!(
                 namespace = name,

@@ -31,12 +31,14 @@ pub(super) async fn poll<R: Runtime>(
     let queue = peer_messages::own_queue(poll.queue.unwrap_or_default());
     let owners = node.state().dispatch.owners();
 
-    // A caller that knows a later epoch is believed: this node is about to learn that it owns the queue.
+    // The epoch is that of the record of members, from which the owners of queues follow. A caller that knows a later
+    // one is believed: this node is about to learn that it owns the queue.
     let caller_knows_more = poll.epoch > owners.epoch;
     if !caller_knows_more && !owners.is_mine(&queue) {
         return Err(Error::Moved);
     }
 
+    // Until the cluster's feature level has versioned workflows, every worker counts as unversioned.
     let deployed = peer_messages::deployed(node.level().now(), poll.deployment_options.as_ref());
     let peer::Poll {
         identity,
@@ -62,12 +64,14 @@ pub(super) async fn poll<R: Runtime>(
         .within(R::Instant::now() + timeout, waiting.matched())
         .await
     {
+        // `false` marks a query as not sticky. The caller knows which kind of queue it polls.
         Some(Ok(Some(matched))) => Ok(Given {
             offer: Some(matched.offer(&queue, false, node.id())),
         }),
         Some(Err(moved)) => Err(moved),
         // The poll goes on at the next owner.
         None if node.is_stopped() => Err(Error::Moved),
+        // The queue has ended the poll without a task, or the time is up.
         Some(Ok(None)) | None => Ok(Given { offer: None }),
     }
 }

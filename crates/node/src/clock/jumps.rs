@@ -83,7 +83,9 @@ pub(crate) enum ClockStep {
 }
 
 impl ClockHistory {
-    /// Records the reading `ns`, which was taken `elapsed` of uptime after the previous one.
+    /// Records the wall clock's reading `ns`, which was taken `elapsed` of uptime after the previous one, and returns
+    /// whether the clock has jumped. A forward jump is remembered for a grace period, in which deletions go by the time
+    /// before it. One that other nodes can confirm counts as normal.
     ///
     /// `is_unverified` tells whether no other node can confirm the reading. It is called only for a forward jump.
     pub(crate) fn observe(

@@ -57,7 +57,8 @@ impl<R: Runtime> RetentionClock<R> {
             self.must_save.notify_one();
         }
 
-        // The log's time counts, unless it is too far ahead of the time that is known to have passed.
+        // The log's time counts, unless it is too far ahead of the time that is known to have passed. That is the
+        // reading before the earliest jump that is still in its grace period, or else `clock_ns`.
         let trusted_ns = history.trusted_ns();
         if log_ns.saturating_sub(trusted_ns) > AHEAD_MAX_NS {
             trusted_ns

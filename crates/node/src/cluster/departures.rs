@@ -81,7 +81,8 @@ impl<R: Runtime> Departures<R> {
         let member = |id: u64| cluster.members.iter().find(|member| member.node_id == id);
         let has_disk = |id: &u64| !member(*id).is_some_and(|member| has_lost_disk(cluster, member));
 
-        // Only an unbroken silence counts towards the timeout. So each round of questions replaces the record of the last one.
+        // `self.0` records since when each voter has been silent, and `epoch` identifies this leadership. Only an
+        // unbroken silence counts towards the timeout, so each round of questions replaces the record of the last one.
         let epoch = groups::epoch_as_leader(node, group);
         let earlier = self.0.remove(&group).filter(|silent| silent.epoch == epoch);
         let earlier = earlier.map(|silent| silent.since).unwrap_or_default();
@@ -91,6 +92,7 @@ impl<R: Runtime> Departures<R> {
         for voter in voters.into_iter().filter(has_disk) {
             let is_needed = match discards::may_have_applied(node, group, voter).await {
                 Some(is_needed) => is_needed,
+                // It is unknown what the voter has applied: it does not answer, or the replica here is not usable.
                 None => {
                     let silent_since = earlier.get(&voter).copied();
                     let silent_since =

@@ -252,6 +252,7 @@ impl<R: Runtime> Bootstrap<R> {
         let mut names_others = false;
 
         for (address, answer) in self.greet_seeds(join).await {
+            // An answer without a greeting means silence, or a node of another cluster.
             let Some(greeting) = answer? else {
                 names_others |= address != self.me.peer_address;
                 silent.push(address);
@@ -289,6 +290,8 @@ impl<R: Runtime> Bootstrap<R> {
             }
         }
 
+        // A node that has no `--bootstrap-expect` and is given other nodes never founds a cluster. It waits to join
+        // one.
         let joins_only = self.expect.is_none() && names_others;
         self.joins_only.store(joins_only, Ordering::Relaxed);
 

@@ -489,6 +489,9 @@ async fn choose_archiver<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) ->
 
 /// The nodes that can lead a group: its voters that work, are fit to lead, and keep their replica. Those with a full
 /// disk count only if there is no other.
+///
+/// A member *works* if it is alive and neither drained nor leaving; if none is, all live members do. It is unfit if it
+/// reports that it has withdrawn from leading, as for a hung disk, or that it applies this group's entries slowly.
 fn leader_candidates<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, group: u32) -> Vec<u64> {
     let voters = node
         .group(group)

@@ -164,6 +164,7 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
     if lock(&node.state().unusable).contains(&group) {
         return Some("it has no usable replica".into());
     }
+    // An impairment is a fault of this node itself, such as a hung disk, for which it has withdrawn from leading.
     if let Some(problem) = impairment_problem(findings) {
         return Some(problem);
     }
@@ -184,6 +185,7 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
         return Some("no leader is known".into());
     };
     if leader == node.id() {
+        // Raft has elected this node, but it serves only once the first entry of its term is applied.
         let has_taken_over = node.state().leads(group);
         return (!has_taken_over).then(|| "this node is becoming its leader".into());
     }

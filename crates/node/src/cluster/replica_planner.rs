@@ -232,6 +232,7 @@ fn moved(
             "every node has a replica of shard {shard}, as in every cluster of up to {replicas} nodes; add another node first"
         ));
     };
+    // An assignment is `placed` once the group has exactly the assigned members.
     if !current.placed {
         return Err(format!(
             "shard {shard} is moving: {}; when that is done it can move again",
@@ -350,7 +351,7 @@ struct WeightedMember<'a> {
 
 impl PlannerInput<'_> {
     /// The most urgent decision: to replace a lost member, else to add a missing replica, else to even out the members.
-    /// `None` if nothing is to be decided now.
+    /// A decision is the new list of the nodes that are to have one shard. `None` if nothing is to be decided now.
     fn next(&self) -> Option<ShardReplicas> {
         let assignments = &self.record.shards;
 
@@ -360,7 +361,8 @@ impl PlannerInput<'_> {
             return replacement;
         }
 
-        // The other decisions wait until each shard's leader has reported its voters, and every move has ended.
+        // The other decisions wait until every move has ended, which `placed` tells. In a large cluster, one with more
+        // nodes than a shard has replicas, they also wait until each shard's leader has reported its voters.
         let is_undecided = |group| {
             replicas_of(self.record, group).is_none() && !is_splitting(self.placement, group)
         };

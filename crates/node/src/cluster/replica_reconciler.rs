@@ -73,7 +73,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// Takes at most one step towards the decided members of a group that this node leads.
+/// Takes at most one step towards the decided members of a group that this node leads. A *decision* is the replica
+/// planner's list of the nodes that are to have a shard. Without one, every live member is to have a replica.
 async fn reconcile<R: Runtime>(
     node: &Node<R>,
     number: u32,
@@ -109,7 +110,8 @@ async fn reconcile<R: Runtime>(
         return;
     }
 
-    // A leaving member stays in the metadata group until it has lost its replicas of all shards.
+    // A leaving member stays in the metadata group until it has lost its replicas of all shards. `postponed` is a copy
+    // of the record in which such members are not leaving yet.
     let postponed = if number == METADATA_GROUP {
         postpone_departures(node, cluster)
     } else {
@@ -117,6 +119,7 @@ async fn reconcile<R: Runtime>(
     };
     let cluster = postponed.as_ref().unwrap_or(cluster);
 
+    // `caught_up` is `None`, and no step is taken, if this node cannot tell how far the logs of its peers are.
     let step = caught_up
         .and_then(|caught_up| next_step(cluster, decided, &members, &caught_up, voters_max));
     match step {
@@ -207,6 +210,8 @@ fn next_step(
         return None;
     }
 
+    // A member is unwanted if it was removed, is leaving, has come back under another id after it lost its disk, or is
+    // not in the planner's decision.
     let unwanted: BTreeSet<u64> = cluster
         .members
         .iter()

@@ -385,6 +385,9 @@ impl<R: Runtime> Watchdog<R> {
 
     /// The part of a round that needs a cluster. It decides whether this node withdraws, completes `findings` with
     /// what the other nodes report, and updates the vitals that this node reports to them.
+    ///
+    /// A node *withdraws* from leading when it has an *impairment*: a fault such as a hung disk or a closed port, which
+    /// Raft does not notice. *Vitals* are a node's report on its own health.
     fn compare_with_others(
         &mut self,
         node: &Node<R>,
@@ -394,6 +397,7 @@ impl<R: Runtime> Watchdog<R> {
         findings: &mut Findings,
     ) {
         let before = node.state().health.impairment();
+        // `nearest` is the round trip to the nearest other node, and `vitals` are the reports of the others.
         let Survey { nearest, vitals } = exchange.survey(syncs.current);
         let symptoms = Symptoms {
             current_sync: syncs.current,
@@ -491,8 +495,8 @@ impl<R: Runtime> Watchdog<R> {
         fewest.unwrap_or_default()
     }
 
-    /// The groups that no node claims to lead with progress, for longer than old vitals could explain. See
-    /// [`Findings::leaderless`].
+    /// The groups that no node claims to lead with progress, for longer than outdated answers to probes could explain.
+    /// With a usable replica here, only the claim of the leader that it knows counts; otherwise that of any other node.
     fn leaderless(&mut self, node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32> {
         let others = lock(&exchange.others);
         let is_led = |group| {
@@ -687,6 +691,7 @@ impl Symptoms {
         if self.has_hung_disk(before, others, &voter_sets) {
             return Some(Impairment::HungDisk);
         }
+        // This node reaches the others, but none of them reaches it.
         if self.is_one_way {
             return Some(Impairment::Unreachable);
         }
@@ -697,7 +702,7 @@ impl Symptoms {
             return Some(Impairment::Distant);
         }
 
-        // With hung metadata the node withdraws, but still takes part in Raft.
+        // Its replica of the metadata group applies nothing. For that the node withdraws, but still takes part in Raft.
         if self.has_hung_metadata(others) {
             return Some(Impairment::HungMetadata);
         }
@@ -713,7 +718,9 @@ impl Symptoms {
         self.is_metadata_hung && others.values().any(can_take_over)
     }
 
-    /// Whether this node should withdraw, or stay withdrawn, because its disk hangs or has hung lately.
+    /// Whether this node should withdraw from leading, or stay withdrawn, because its disk hangs or has hung lately.
+    /// `before` is why it was withdrawn in the last round, `others` are the other nodes' reports on their health, and
+    /// `voter_sets` gives the voters of each of this node's groups.
     fn has_hung_disk(
         self,
         before: Option<Impairment>,
@@ -757,8 +764,9 @@ impl Symptoms {
         self.fewest_resets >= threshold && self.is_dispensable(others, &voter_sets(), &is_steadier)
     }
 
-    /// Whether this node should withdraw, or stay withdrawn, because it is far from all others while they are near
-    /// each other.
+    /// Whether this node should withdraw from leading, or stay withdrawn, because it is far from all others while they
+    /// are near each other. `before` is why it was withdrawn in the last round. `nearest`, here and in the reports of
+    /// the `others`, is a node's round trip to its nearest peer; a report has 0 if that is not known.
     fn is_distant(
         self,
         before: Option<Impairment>,

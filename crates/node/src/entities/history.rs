@@ -90,7 +90,9 @@ pub(crate) struct EventPage {
 }
 
 impl EventPage {
-    /// Adds a batch, whose first event has the id `first`, or as much of it as fits. A page always takes at least one event.
+    /// Adds a batch, whose first event has the id `first`, or as much of it as fits. A page always takes at least one
+    /// event. `self.next` is the id of the next event to read, and `range.room()` is how many bytes the answer can
+    /// hold.
     fn take(&mut self, first: i64, mut batch: Vec<Bytes>, range: &Range) {
         let size = |event: &Bytes| event.len() + FRAME_BYTES;
         let batch_bytes: usize = batch.iter().map(size).sum();
@@ -178,6 +180,7 @@ pub(crate) fn read_record<R: Runtime>(
         return Err(Error::not_found(text));
     };
 
+    // The speculative task fits if the run is still open, has no other task, and has got no event since.
     if let Some(task) = node.state().updates.task(entity, run)
         && mainstay_engine::speculative::fits(&record, &task)
     {
@@ -404,6 +407,7 @@ fn reverse_page<R: Runtime>(
     let read = read_events(node, group, entity, run, &range)?;
 
     let has_more = read.is_full && read.next >= 1;
+    // The 0 leaves the token without an end of the history, which only nodes of earlier releases go by.
     let next = has_more.then(|| read.position(run, 0));
     Ok(HistoryPage {
         history: RawHistory {
@@ -441,6 +445,7 @@ async fn awaited_page<R: Runtime>(
         }
 
         let has_more = is_open(&record) || read.next < record.next_event_id;
+        // The 0 leaves the token without an end of the history, since the next page may bring later events.
         let next = has_more.then(|| HistoryPosition {
             wait: true,
             ..read.position(run, 0)

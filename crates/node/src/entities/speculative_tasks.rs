@@ -297,7 +297,8 @@ fn spawn_timeout<R: Runtime>(
     });
 }
 
-/// Starts a speculative task for a worker, in memory only. None if it is gone, already started, or no longer fits its run.
+/// Starts a speculative task for a worker, the `taker`, in memory only. `None` if it is gone, already started, or no
+/// longer fits its run, as when the run has closed or has got another task or event since the task was scheduled.
 pub(crate) fn start_speculative<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
@@ -358,6 +359,8 @@ pub(crate) fn start_speculative_inline<R: Runtime>(
         return Ok(None);
     };
 
+    // The completing worker has the run in its cache, so it is sent only new events. No task queue is involved, and so
+    // no version to which one would send the run (`target`) is known.
     let taker = Taker {
         identity,
         request_id: INLINE_REQUEST_ID,

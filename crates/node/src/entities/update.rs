@@ -145,7 +145,8 @@ pub(crate) async fn await_known_update<R: Runtime>(
 }
 
 /// Finds an update in the history or in the leader's memory, so that a caller can wait for it. `None` if it is in
-/// neither. An update that a reset brought back is not found after a worker has ignored it.
+/// neither. An update that a reset brought back, that is reapplied to the new run, is not found after a worker has
+/// ignored it.
 pub(crate) fn follow_update<R: Runtime>(
     node: &Node<R>,
     entity: EntityKey,
@@ -218,6 +219,7 @@ pub(crate) async fn admit_update<R: Runtime>(
         // again would keep all of them from their worker.
         node.state().watchers.refused(&entity, run);
     } else {
+        // Temporal drops the run from its cache after such a refusal, and so loses what it keeps only in memory.
         forget_run(node, &entity, run).await?;
     }
     admitted
@@ -622,7 +624,8 @@ pub(crate) fn end_updates<R: Runtime>(
         });
     }
 
-    // Settling forgets the accepted updates, so only the others are left to decide.
+    // `settle` drops the accepted updates from memory, so only the others are left to decide. Their fate is a rejection
+    // or an abort, or `None` if they go on waiting for the next task.
     speculative_tasks::settle(node, entity, run)?;
     let fate = |id: &str, must_be_resent: bool| match refused {
         Some(error) => fate_after_refusal(error, is_open),

@@ -70,7 +70,9 @@ struct Progress {
     positions: BTreeMap<(u32, ListSpace), ListPosition>,
 }
 
-/// Makes passes over the deleted namespaces, until the node stops.
+/// Makes passes over the deleted namespaces, until the node stops. A pass reads one batch of each list in each shard.
+/// `found` counts the rows that the replicas here show, and `removed` those that this node deletes as their leader.
+/// `progress.positions` says up to which row it has deleted each list.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut progress_by_id: BTreeMap<String, Progress> = BTreeMap::new();
     let [min_rows, max_rows] = ROWS.get();
@@ -141,6 +143,7 @@ async fn reclaim<R: Runtime>(
 
             let mut rows: Vec<VisibilityRecord> = Vec::new();
             let visit = &mut |row: VisibilityRecord| {
+                // During a split two shards have some rows. Only the one that serves the row's slot counts it.
                 if ownership.has(group, &row) {
                     rows.push(row);
                 }
@@ -179,6 +182,7 @@ async fn delete_rows<R: Runtime>(
     for command in removals(namespace_id, space, rows) {
         let began = R::Instant::now();
         let entity = EntityKey::of(&command);
+        // A command that erases many runs names no workflow, so it is routed by the shard's number.
         let place = if entity.workflow_id.is_empty() {
             Place::Group(group)
         } else {

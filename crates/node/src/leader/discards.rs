@@ -115,6 +115,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
                 let reason = format!(
                     "{condition}{index} differ: that entry failed here, and node {other} applied it"
                 );
+                // If the quarantine begins, nothing is left to do here: the replica is rebuilt.
                 return Ok(consensus.quarantine_as_diverged(&reason, other));
             }
             None => {}

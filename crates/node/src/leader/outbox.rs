@@ -173,7 +173,8 @@ async fn exchange<R: Runtime>(
         missing,
     } = read(node, source, destination, &batch.ids)?;
 
-    // The first message has no row, and no later one may overtake it.
+    // `missing` is the id of a message whose row was not found. If that is the first one, nothing is sent, since no
+    // later message may overtake it. Usually the entry that deleted the row is just being applied, which settles it.
     if let Some(id) = missing.filter(|_| messages.is_empty()) {
         let is_settled = Box::pin(cache_check::check_missing_message(node, source, id)).await;
 
@@ -254,8 +255,8 @@ async fn exchange<R: Runtime>(
         .first()
         .is_some_and(|outcome| outcome.outcome.is_none());
 
-    // A message is deferred if its receiver is suspended. It is then parked, that is held back and sent again after a
-    // pause. One that has no outcome stays pending.
+    // A message is deferred if its receiver is suspended, as after a failure in apply or in a held namespace. It is
+    // then parked, that is held back and sent again after a pause. One that has no outcome stays pending.
     let mut executed = Vec::new();
     for (envelope, outcome) in envelopes.into_iter().zip(delivered.outcomes) {
         if is_deferred(&outcome) {
@@ -286,7 +287,7 @@ async fn exchange<R: Runtime>(
     if moved { Err(Error::Moved) } else { Ok(()) }
 }
 
-/// Proposes the outcomes of messages at their source.
+/// Proposes the outcomes of messages at their source shard, which hands them to the senders and deletes the messages.
 async fn acknowledge<R: Runtime>(
     node: &Node<R>,
     source: u32,
@@ -320,8 +321,9 @@ async fn acknowledge<R: Runtime>(
     node.state().updates.attach_of(&mut command, &senders);
     propose::propose(node, source, command).await?;
 
-    // A suspended sender has not taken its outcomes, so its messages are still in the outbox. They are parked, or
-    // they would be delivered again at once.
+    // A sender that is suspended, as after a failure in apply, has not taken its outcomes, so its messages are still in
+    // the outbox. They are parked, that is held back for a pause, or they would be delivered again at once. `None`
+    // parks only that message, and not the later ones for its receiver.
     let suspended = node
         .shard(source)?
         .suspended_entities()

@@ -115,7 +115,8 @@ struct DueTimers {
     deferred_ns: i64,
 }
 
-/// Fires one batch of due timers, if there are any and this node may fire them.
+/// Fires one batch of due timers, if there are any and this node may fire them. Otherwise it returns `Step::Idle` with
+/// the time at which to look again, or `i64::MAX` if there is none.
 async fn step<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -166,10 +167,12 @@ async fn step<R: Runtime>(
         let next_look = node.now() + admission::nanos(full_disks::RETRY_AFTER.get());
         return Ok(Step::Idle(next_look.as_nanos()));
     }
+    // Nothing was due, so the read has left this cursor at the next timer.
     Ok(Step::Idle(cursors.low_water_ns))
 }
 
-/// Reads the due timers that may fire on a full disk: deletions and callbacks.
+/// Reads the due timers that may fire on a full disk: deletions and callbacks. `retention_ns` is the time by which data
+/// may be deleted. The read has a cursor of its own, so the timers that it passes over are found once there is room.
 fn read_while_full<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -195,8 +198,12 @@ fn read_while_full<R: Runtime>(
     Ok(due)
 }
 
-/// Reads the timers that are due now. If there are none, it reads the deletions that were passed over and that the retention clock
-/// has reached since.
+/// Reads the timers that are due now, while the disk has room. A deletion is passed over until `retention_ns`, the time
+/// by which data may be deleted, has reached it. If no timer is due, it reads the deletions that were passed over and
+/// that this time has reached since.
+///
+/// The first read begins at `cursors.low_water_ns`. The second begins at `cursors.deferred_ns`, the earliest deletion
+/// that was passed over, which is `i64::MAX` if there is none.
 fn read_with_room<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -239,7 +246,8 @@ fn deletes(row: &TimerRow) -> bool {
 }
 
 /// Reads one batch of the timers that are due between `from_ns` and `now_ns`, for at most `runs_max` runs. `waits` says
-/// which of them to pass over for now.
+/// which of them to pass over for now. In the result, `next_ns` is where the next read begins, and `deferred_ns` is the
+/// first timer that `waits` has passed over; each is `i64::MAX` if there is none.
 fn read<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -262,7 +270,9 @@ fn read<R: Runtime>(
     let mut first_ns = i64::MAX;
     let mut failure = None;
 
+    // The visitor returns true to go on with the scan.
     let visit = &mut |row: TimerRow| {
+        // During a split, a shard also has timers of slots that it does not serve.
         if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
             return true;
         }

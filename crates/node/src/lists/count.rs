@@ -75,14 +75,16 @@ pub(crate) fn count(
     let mut groups = Groups::default();
     // A filter has a tally if it asks only for types and statuses, so that no row need be read.
     match query.tally() {
-        // Until a split has cleaned up, two shards have index entries for some rows, and those do not tell their slot.
+        // Until a split has cleaned up, the lists are not whole: two shards have index entries for some rows, and those
+        // do not tell their slot. A count by type would then find them twice.
         Some(tally)
             if listed == ListKind::Workflows && (tally.types.is_empty() || lists.is_whole()) =>
         {
             count_by_status(lists, query, &tally, &mut groups)?;
         }
         tally => {
-            // A job needs the number of its targets once, whatever that costs. And a split must not make a count fail.
+            // A batch job needs the number of its targets once, whatever that costs. And a split must not make a count
+            // fail that would otherwise read no rows.
             let must_not_be_refused =
                 listed == ListKind::Targets || (listed == ListKind::Workflows && tally.is_some());
             let max = if must_not_be_refused {

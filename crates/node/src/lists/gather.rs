@@ -112,6 +112,7 @@ async fn latest_time<R: Runtime>(
             .map(|group| reads::time_at_leader(node, *group)),
     )
     .await?;
+    // A leader tells no time if its shard has no entry yet, or if it is of an earlier feature level.
     let mut latest_ns = remote
         .into_iter()
         .map(|ns| ns.unwrap_or_else(|| node.now().as_nanos()))
@@ -309,7 +310,8 @@ impl LeaderCall for CountRows {
     }
 }
 
-/// Decodes what another node asks of a shard that this node leads.
+/// Decodes what another node asks of a shard that this node leads. The `Part` names that shard, with the caller's table
+/// of slots, which decides which rows the shard shows during a split.
 async fn decode_request<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -382,6 +384,7 @@ fn read_page<R: Runtime>(
     part: &Part,
     cancellation: &Cancellation,
 ) -> Result<RowsRead, Error> {
+    // `false` parses the filter as that of a list, not of a count.
     let query = list.query(false)?;
     let page = RowPage {
         namespace_id: &list.namespace.id,

@@ -26,7 +26,8 @@ const NOT_THE_HANDLER: &str =
 const REDACTED_CALLBACK: &str = "this callback lacks its credentials: it came with an imported history that was exported \
     with the role read";
 
-/// Makes one attempt to deliver a completion to a callback.
+/// Makes one attempt to deliver a completion to a callback. `owner` is the workflow or activity that has the callback,
+/// and `close_ns` is when it closed.
 pub(super) async fn deliver<R: Runtime>(
     node: &Node<R>,
     owner: CallOwner<'_>,
@@ -46,6 +47,7 @@ pub(super) async fn deliver<R: Runtime>(
     if redact::is_redacted_callback(&target) {
         return completion::refused(&bad_request(REDACTED_CALLBACK));
     }
+    // `operation` is the operation of this cluster that the callback's token names, if it has such a token.
     let operation = match own_operation(node, owner, &target).await {
         Ok(operation) => operation,
         Err(refusal) => return completion::refused(&refusal),

@@ -150,6 +150,7 @@ async fn read_in_turn<R: Runtime>(
         outbound_connections: connection_quota,
         ..
     } = &node.config().resources;
+    // The quotas are shared out by namespace and destination, which the row has in place of a task queue.
     let tenant = format!("{}/{}", call.row.namespace_id, call.row.task_queue);
     if let Some(both) = connection_quota
         .try_reserve(&tenant, connections)

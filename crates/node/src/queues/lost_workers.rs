@@ -150,8 +150,8 @@ fn observe<R: Runtime>(
     }
 }
 
-/// Whether all other live members confirm that they have not heard a worker within `timeout`. A worker that no node has ever heard
-/// sends no heartbeats, and is never lost.
+/// Whether all other live members confirm that they have not heard a worker within `timeout`. A worker that no node has
+/// ever heard sends no heartbeats, and is never lost. `worker.number` is `None` if this node has seen no heartbeat.
 async fn is_lost<R: Runtime>(
     node: &Node<R>,
     (namespace_id, key): &(String, String),

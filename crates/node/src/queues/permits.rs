@@ -76,8 +76,9 @@ async fn keep_count<R: Runtime>(node: Node<R>, tenure: Tenure) {
 }
 
 /// Begins a session of counting in every shard: older permits can start no more attempts there, and the shard answers
-/// with those that its running attempts hold. `first` is the session's first permit. The error is the term that another
-/// session has in a shard, or 0 if a shard does not answer.
+/// with those that its running attempts hold. A *permit* lets one attempt run in a queue with a concurrency limit.
+/// `first` is the session's first permit. The error is the term that another session has in a shard, or 0 if a shard
+/// does not answer.
 ///
 /// It begins with the `founding` shards, which say which shards were split off them: this node's table of slots may be
 /// old.
@@ -99,6 +100,8 @@ async fn begin_session<R: Runtime>(
         let mut split_off = BTreeSet::new();
         for (group, result) in groups.into_iter().zip(results) {
             let answer = result.map_err(|_| 0u64)?;
+            // The shard answers with its lowest valid permit, which is of another session if it has not accepted this
+            // one.
             let lowest = answer.lowest.unwrap_or_default();
             if !is_same_session(&lowest, &first) {
                 return Err(lowest.term);
@@ -118,6 +121,10 @@ async fn begin_session<R: Runtime>(
 
 /// Frees permits whose notices may have been lost, until the session or the tenure ends. At each tick it asks the
 /// shards of the permits that should have started an attempt by then. At an audit it asks every shard with a permit.
+///
+/// A *permit* lets one attempt run in a queue with a concurrency limit, and shards send *notices* when one is taken or
+/// returned. The *tenure* lasts while this node owns the limited queue, and a *session* until the permits must be
+/// counted anew. `founding` is the placement of slots before any split.
 async fn reconcile<R: Runtime>(node: &Node<R>, tenure: &Tenure, founding: &Placement) {
     let dispatch = &node.state().dispatch;
     // The number of the next grant at each of the last ticks. Permits below the oldest of them are overdue.

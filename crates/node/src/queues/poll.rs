@@ -83,7 +83,11 @@ pub(crate) trait PollRequest: Send + Sync {
 }
 
 /// Serves a worker's long poll: waits for a task in its queue, starts the task, and returns it. `None` after `timeout`,
-/// or if the worker shuts down.
+/// if the worker or the node shuts down, or earlier in a cluster that is fenced for its standby.
+///
+/// Usually the queue matches the poll with a task, which is then started here. But a node of a cluster keeps some
+/// sticky polls back from the queue, as *spare* ones. A command may *reserve* a spare poll by naming it, and then the
+/// log entry that creates a workflow task also starts it for that poll.
 pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     node: &Node<R>,
     namespace: Namespace,
@@ -120,8 +124,10 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         name,
         kind: P::KIND,
     };
+    // Until the cluster's feature level has versioned workflows, every worker counts as unversioned.
     let deployed = peer_messages::deployed(node.level().now(), deployment);
-    // Matching assigns the id when the poll is registered.
+    // Matching assigns the id when the poll is registered. Only activity polls have `worker`: details such as the SDK
+    // and the control queue, which the start of an attempt may need.
     let poller = Poller {
         id: 0,
         identity: identity.into(),
@@ -131,13 +137,14 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         worker,
     };
 
-    // Registering the poll lets it end when its worker shuts down.
+    // From here on `worker` is the poll's registration under its worker, which ends the poll if that worker shuts down.
     let worker = node.state().leaving.poll(WorkerKey {
         namespace_id: namespace.id.clone(),
         instance_key: instance_key.into(),
     });
 
-    // A worker that lags behind its sticky tasks gets new workflows later. Its polls of both queues name it by the normal one.
+    // A worker whose sticky tasks wait for long is slowed down: its polls of the normal queue, which bring new
+    // workflows, are delayed. `worker_name` uses the normal queue, so that it is the same for both kinds of polls.
     let normal_queue = sticky_queue.map_or(&key.name, |queue| &queue.normal_name);
     let worker_name = [namespace.id.as_str(), normal_queue, identity];
     let sticky = sticky_queue.is_some();
@@ -148,7 +155,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         R::sleep(pause.min(timeout / 2)).await;
     }
 
-    // Another activity would only add to the results for which the node has no memory.
+    // While workers' results wait for memory on this node, another activity would only add to them.
     if P::KIND == QueueKind::Activity
         && node
             .resources()
@@ -157,7 +164,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         Box::pin(await_results(node, &namespace.name, &worker, timeout / 2)).await;
     }
 
-    // A matched task may turn out to be gone. The poll then waits for the next one.
+    // A matched task may turn out to be gone. The poll then waits for the next one, and `since` is when it began to.
     let mut since = node.now();
     while let Some(outcome) =
         sticky_polls::next_task(node, &key, sticky, &poller, &worker, deadline).await
@@ -168,7 +175,8 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
             // The start is boxed, so that the futures of polls that only wait are small.
             PollOutcome::Given(matched) => {
                 match Box::pin(start(node, &namespace, &request, *matched, deadline)).await {
-                    // The task was given back. To its worker the queue looks empty until there is room for the result.
+                    // The disk is full, so the task was returned to its queue. To the worker the queue looks empty
+                    // until the disk has room for a result.
                     Err(Error::ResourceExhausted {
                         cause: PersistenceStorageLimit,
                         ..
@@ -186,7 +194,8 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
                     started => started?,
                 }
             }
-            // The command that created the task had reserved this poll, and has started the task for it.
+            // A command has reserved this spare poll and started a workflow task for it. It only remains to count the
+            // task in the metrics. `of_spare_poll` is `None` only for other kinds of polls, which are never spare.
             PollOutcome::Started(task) => {
                 node.state()
                     .dispatch
@@ -200,6 +209,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
             continue;
         };
 
+        // The wait of a sticky task tells whether its worker has to be slowed down.
         if sticky && let Some(waited) = P::waited(&task) {
             node.state().lagging.took(worker_name, waited, node.now());
         }

@@ -245,7 +245,8 @@ pub(super) async fn start_workflow_task<R: Runtime>(
     })
 }
 
-/// The operation that starts the workflow task of a row for a poll. It takes the row's target version out of the row.
+/// The operation that starts the workflow task of a row for a poll. It takes the row's target version out of the row:
+/// the worker version to which the task queue sends the workflow unless it is pinned.
 fn workflow_task_start<R: Runtime>(
     node: &Node<R>,
     row: &mut TaskRow,
@@ -320,6 +321,7 @@ fn activity_task_start<R: Runtime>(
         Sdk::default()
     };
 
+    // The leader fills in `workflow_target` where the namespace has worker deployments.
     Op::StartActivityTask(StartActivityTask {
         run_id: row.run_id.clone(),
         scheduled_event_id: row.scheduled_event_id,

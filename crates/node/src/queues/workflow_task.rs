@@ -315,7 +315,8 @@ pub(crate) async fn complete_workflow<R: Runtime>(
         endpoints::audit_forbidden(node, &token, facts);
     }
 
-    // The run's queries and updates wait for the outcome of this completion. Results of queries never enter the log.
+    // The run's queries and updates wait for the outcome of this completion, until the claim and the lock are dropped.
+    // Results of queries never enter the log.
     let query_results = std::mem::take(&mut request.query_results);
     let claimed_queries = node.state().queries.claim(&entity, run);
     let _updates_lock = speculative_tasks::lock_updates(node, &entity, run);
@@ -329,6 +330,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
         .map(|command| command.command_type())
         .collect();
 
+    // `updates_wait` tells apply whether the run needs another task, for updates that this one did not carry.
     let command = Command {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),

@@ -453,7 +453,8 @@ pub(crate) fn call_node<R: Runtime, T: Wire>(
     call_group(node, to, call, CallOptions::for_node(name, role, timeout))
 }
 
-/// Lets a worker's poll wait at another node until its time is up. Its answer is given more time.
+/// Lets a worker's poll wait for up to `may_wait` at the node `to`, which owns its queue. The call's timeout is longer,
+/// so that an answer at the end of the wait still arrives.
 pub(crate) async fn poll_at_node<R: Runtime>(
     node: &Node<R>,
     to: u64,
@@ -461,7 +462,8 @@ pub(crate) async fn poll_at_node<R: Runtime>(
     may_wait: Duration,
 ) -> Result<PeerReply<peer::Given>, PeerError> {
     // If the connection has no room for more long polls, the poll waits only briefly. It is still made, since the
-    // callers that fill the connection may be waiting for this very worker.
+    // callers that fill the connection may be waiting for this very worker. From `SHORT_POLLS_PERCENT` on it counts as
+    // a long poll again, which `call_group` does not send on such a connection.
     let is_short =
         (LONG_POLLS_PERCENT..SHORT_POLLS_PERCENT).contains(&shared_percent_in_use(node, to));
     let may_wait = if is_short {

@@ -113,6 +113,7 @@ pub(crate) fn complete<R: Runtime>(
 
     let entity = EntityKey::of(command);
     let read_run = |run_id: &str| read(node, group, &entity, run_id);
+    // A question is a task queue and a version. The command carries the answer: whether the queue is in that version.
     let mut questions: Vec<Question> = Vec::new();
     let mut pinned = None;
 
@@ -142,6 +143,7 @@ pub(crate) fn complete<R: Runtime>(
         Some(Op::UpdateSchedule(request)) => {
             check_schedule(node, &entity, request.schedule.as_ref())?
         }
+        // Apply is told the version to which the run's own task queue sends its workflow tasks.
         Some(Op::StartActivityTask(start))
             if node.state().deployments.exist_in(&entity.namespace_id) =>
         {

@@ -54,7 +54,9 @@ struct Autoscaler {
 
 impl Autoscaler {
     /// Takes one sample into account. Returns the first change whose trigger has held for long enough and that is
-    /// possible now.
+    /// possible now. A *trigger* is the condition that calls for a change: too few shards for the nodes
+    /// (`Trigger::Nodes`), a large or busy shard, or a busy node. `self.since` has the time at which each began to
+    /// hold.
     fn decide(&mut self, seen: &Observation<'_>, now: Duration) -> Option<Change> {
         let mut wanted = split_triggers::all(seen);
         // Right after a change the load says little, so no work is moved before `settles_at`.

@@ -63,7 +63,8 @@ fn for_nodes(seen: &Observation<'_>) -> Option<(Trigger, Change)> {
     ))
 }
 
-/// A split of one shard, if it is too large or too busy and a split would help.
+/// A split of one shard, if it is too large or too busy and a split would help. `leader` is the report of the node that
+/// leads the shard. A split moves half of the shard's slots, the hash buckets of its workflows, to a new shard.
 fn for_shard(
     seen: &Observation<'_>,
     leader: Report<'_>,

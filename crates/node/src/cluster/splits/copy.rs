@@ -41,6 +41,9 @@ struct Session<'a, R: Runtime> {
 }
 
 /// Copies all rows to the target and lets it serve the slots. It resumes the work of an earlier attempt or leader.
+///
+/// The slots are the hash buckets of workflows that the split moves from its source shard to the new one, the target.
+/// Fails with [`Error::Moved`] if the attempt was overtaken and must be repeated.
 pub(super) async fn move_slots<R: Runtime>(
     node: &Node<R>,
     split: &SplitRecord,
@@ -55,6 +58,7 @@ pub(super) async fn move_slots<R: Runtime>(
         number: 0,
     };
 
+    // The slots have arrived if an earlier attempt has handed them over already.
     if session.target_slots().await?.has_arrived() {
         sometimes!("split: resumed after all rows were imported");
         return Ok(());
@@ -316,7 +320,8 @@ impl<'a, R: Runtime> Session<'a, R> {
         }
     }
 
-    /// Freezes the slots at the source. Afterwards their rows do not change any more, and this replica has all of them.
+    /// Freezes the moving slots at the source: it stops serving them, and records them as having left to the target.
+    /// Afterwards their rows do not change any more, and this replica has all of them.
     async fn freeze(&self) -> Result<(), Error> {
         let SplitRecord {
             source,

@@ -148,6 +148,7 @@ pub(crate) async fn decide_split<R: Runtime>(
         ));
     }
 
+    // These are the bounds of the slots that move. Slots are the hash buckets by which workflows are given to shards.
     let (from, to) = match placement.half_of(shard) {
         Ok(half) => half,
         Err(reason) => return refused(reason),
@@ -179,6 +180,7 @@ pub(crate) async fn decide_split<R: Runtime>(
         verified_digest: None,
     };
 
+    // The entry also records how many shards the cluster was founded with.
     let shards = placement.first_shards();
     propose::propose(
         node,
@@ -240,8 +242,9 @@ fn voters_of<R: Runtime>(node: &Node<R>, group: u32) -> Result<Vec<SplitVoter>, 
     Ok(voters)
 }
 
-/// Takes the remaining steps of a split, as the leader of its source. `served_since` is when this node first saw
-/// that the new shard serves.
+/// Takes the remaining steps of a split, as the leader of its source. In the phase `Copying` the rows of the moving
+/// slots go to the new shard. In `Served` that shard serves them, and the source's copies are dropped, which leads to
+/// `Done`. `served_since` is when this node first saw that the new shard serves.
 async fn go_on_with<R: Runtime>(
     node: &Node<R>,
     split: &SplitRecord,
@@ -255,6 +258,7 @@ async fn go_on_with<R: Runtime>(
     if split.phase() == Phase::Copying {
         let copy = Box::pin(copy::move_slots(node, split));
         match select2(abort::aborted(node, split.target), copy).await {
+            // The split was aborted meanwhile. The next call undoes it.
             Select2::First(()) => return Ok(()),
             Select2::Second(copied) => copied?,
         }
@@ -324,7 +328,8 @@ async fn drop_rows<R: Runtime>(
     }
 }
 
-/// Records the next phase of a split in the metadata group.
+/// Records the next phase of a split in the metadata group, with the number of shards that the cluster was founded
+/// with.
 async fn put_phase<R: Runtime>(
     node: &Node<R>,
     split: &SplitRecord,

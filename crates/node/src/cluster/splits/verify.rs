@@ -119,7 +119,10 @@ impl<R: Runtime> Verifier<'_, R> {
         .await;
     }
 
-    /// Fails unless the copy has the rows of a majority of the source's voters, and returns their digest.
+    /// Compares the digest of the moving rows in the split's new shard, the copy, with those of the source's voters,
+    /// and returns the digest of the right rows. It fails if the voters have no majority, or if this replica of the
+    /// source differs from them. A copy that differs fails too, unless the split can no longer be aborted and all rows
+    /// were compared.
     ///
     /// The slots must be frozen, and the target's replica here must have applied all imports. `has_compared_all` tells
     /// whether all rows were compared during the freeze.
@@ -138,6 +141,7 @@ impl<R: Runtime> Verifier<'_, R> {
         )
         .await;
 
+        // The digest with which the split was committed wins if a voter still has it, and otherwise the majority's.
         let Some(majority) = votes.winner() else {
             return Err(Error::Aborted(format!(
                 "the replicas of shard {source} differ in the slots that move, and none of them has a majority"
@@ -347,7 +351,9 @@ fn copying_split<R: Runtime>(node: &Node<R>, target: u32) -> Option<SplitRecord>
     (split.target == target && split.phase() == Phase::Copying).then(|| split.clone())
 }
 
-/// The digest of the moving rows in this node's replica of a group. None while they are scanned, which the first call begins.
+/// The digest of a split's moving rows in this node's replica of `group`, which is its source or its target. `session`
+/// identifies the attempt at copying. `None` while the rows are scanned, which the first call begins, or if a snapshot
+/// has just replaced them.
 fn digest_here<R: Runtime>(
     node: &Node<R>,
     split: &SplitRecord,
@@ -362,6 +368,7 @@ fn digest_here<R: Runtime>(
     let begun = shard
         .begin_slot_digest((split.from, split.to), generation)
         .map_err(unreadable)?;
+    // Only the call that begins a digest gets a ticket, with which its task scans the rows.
     if let Some(ticket) = begun {
         let task = keep_digest(node.clone(), group, split.target, ticket);
         R::spawn_supervised("slot digest", task);

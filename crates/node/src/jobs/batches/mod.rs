@@ -228,6 +228,7 @@ fn running_jobs<R: Runtime>(
             }
 
             let visit = &mut |row: VisibilityRecord| {
+                // During a split two shards have some rows. Only the one that serves the row's slot counts it.
                 if row.close_ns == 0 && ownership.has(group, &row) {
                     jobs.push((namespace.clone(), row.workflow_id));
                 }

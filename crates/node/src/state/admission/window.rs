@@ -204,7 +204,8 @@ impl Window {
     }
 
     /// The next size of the window, which limits the new commands in flight, from the sample that ends now. `others`
-    /// are the commands that are no new work, and `workers` tells whether workers wait for tasks or fall behind.
+    /// are the commands that are no new work, and `peak` is the most new commands that were in flight at once.
+    /// `workers` tells whether workers wait for tasks or fall behind.
     fn next_size(&self, now: Timestamp, workers: Workers) -> f64 {
         let Sample {
             new_work,
@@ -215,7 +216,8 @@ impl Window {
         let peak = *peak as f64;
         let are_behind = workers == Workers::AreBehind;
 
-        // Pacing begins and ends step by step, so the lower bound moves gradually between `SIZE_MIN_PACED` and `SIZE_MIN`.
+        // In a small window new work is also paced: each command holds its permit for a minimum time. Pacing begins and
+        // ends step by step, so the lower bound moves gradually between `SIZE_MIN_PACED` and `SIZE_MIN`.
         let used_size = self.size.min(peak.max(SIZE_MIN));
         let backed_off = (used_size * BACKOFF_WHILE_BEHIND).max(SIZE_MIN_PACED);
         let next_step = if are_behind {
