@@ -265,6 +265,8 @@ impl Shard {
 
         // Why entries have failed, by index. Each failure adds one, so the passes come to an end.
         let mut failures = BTreeMap::new();
+        // A pass is one attempt to apply the batch. It collects its writes in an overlay over the store. If an entry
+        // fails, the pass is dropped, and the next one discards that entry: it skips its command, and records that.
         'pass: loop {
             let mut pass = self.begin_pass()?;
             let mut applied = Vec::with_capacity(entries.len());
@@ -356,6 +358,8 @@ impl Shard {
             pass.now_ns = pass.now_ns.max(end.now_ns);
         }
 
+        // The shard's feature level rises to the entry's `version`, if that is higher. The entry is then applied at the
+        // shard's level.
         let level_effect = level::raise(&mut pass.overlay, &mut pass.level, self.newest, &entry)?;
         sometimes!(level_effect.is_some(), "shard: feature level raised");
         let entry = Entry {
@@ -370,6 +374,7 @@ impl Shard {
                 sometimes!("isolation: discards confirmed");
                 Ok(isolation::confirm(pass, verdict)?)
             }
+            // `known_discards` has the indexes of entries that are discarded without being tried.
             _ if failure.is_some() || self.known_discards.contains(&log_index) => {
                 Ok(self.discard(pass, log_index, entry, failure)?)
             }
@@ -397,6 +402,8 @@ impl Shard {
 
         let now_ns = pass.now_ns;
         let has_fault_isolation = pass.has_fault_isolation();
+        // The engine makes sequence numbers of `log_index`. A shard that a split has made has a new log, so its
+        // `sequence_base` keeps them above those of its source.
         let context = Context {
             now: Timestamp::from_nanos(now_ns),
             seed: (u128::from(entry.seed_high) << 64) | u128::from(entry.seed_low),

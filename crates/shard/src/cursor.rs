@@ -104,7 +104,8 @@ impl Lists<'_> {
         Ok(count)
     }
 
-    /// Opens a cursor over a section, at its beginning or after `position`.
+    /// Opens a cursor over a section, which is the part of one list that a query reads. It starts at the beginning or
+    /// after `position`.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -113,6 +114,9 @@ impl Lists<'_> {
         section: &Section<'_>,
         position: Option<&ListPosition>,
     ) -> Result<Cursor<'a>, StorageError> {
+        // A stream is a range of keys in list order, and the cursor merges them. `Scan` reads the list itself, and
+        // `Points` the index entries of single values. A `Range` of values is not in list order, so it is read whole
+        // and sorted.
         let mut streams = Vec::new();
         match section.access {
             Access::Scan => {
@@ -165,8 +169,9 @@ impl Lists<'_> {
             .postings(section.namespace_id, section.space, posting)
     }
 
-    /// The ranges of keys of a section's access path. The section's span narrows only those that
-    /// are in list order.
+    /// The ranges of keys that are read for a section, the part of one list that a query reads: the list itself
+    /// (`Scan`), the index entries of single values (`Points`), or a range of an index. The section's span of time
+    /// narrows only those that are in list order.
     fn ranges(&self, section: &Section<'_>) -> Vec<KeyRange> {
         match section.access {
             Access::Scan => {
@@ -205,8 +210,8 @@ impl Lists<'_> {
         (from, to)
     }
 
-    /// A stream over keys that are in list order: the list itself, or the postings of one value.
-    /// Nothing is read yet.
+    /// A stream over the keys with this prefix, which are in list order: the list itself, or the postings (index
+    /// entries) of one value. It covers the section's span of time, after `position`. Nothing is read yet.
     fn lazy_stream(
         &self,
         prefix: Vec<u8>,
@@ -219,6 +224,7 @@ impl Lists<'_> {
             "rows of another list would be shown"
         );
 
+        // The keys of the list itself have the rows as their values. A posting only leads to a row.
         let has_rows = *section.access == Access::Scan;
         if let Some(ListPosition { time_ns, run_id }) = position {
             let last_key = if has_rows {
@@ -505,6 +511,7 @@ impl Cursor<'_> {
         }
         self.last_place = Some(place.clone());
 
+        // An entry of the list itself comes with its row. One of an index has only the row's place (time and run id).
         match row {
             Some(row) => Ok(Some(row)),
             None => self.read_row(&place).map(Some),

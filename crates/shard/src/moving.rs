@@ -61,7 +61,7 @@ impl Slots {
         })
     }
 
-    /// The key ranges that a split of these slots copies, in the order of keys.
+    /// The key ranges that a split of these slots (hash buckets of workflow ids) copies, in the order of keys.
     pub(crate) fn sections(self) -> [Section; 10] {
         let by_slot = |space: u8| {
             let key = |slot: u16| [&[space][..], &slot.to_be_bytes()].concat();
@@ -149,6 +149,8 @@ impl Shard {
         let mut looked_at = 0;
         let mut bytes = 0;
 
+        // A section is a range of keys that a split copies. In an exact one, the target must have just the source's
+        // rows of these slots. The others have rows of no slot, of which the target may have more.
         for section in slots.sections() {
             let from = section.from.max(position.to_vec());
             if from >= section.to {
@@ -245,7 +247,8 @@ impl Shard {
 
             let is_wanted = match &value {
                 Some(value) => slots.has(&key, value)?,
-                // A key does not always tell its slot, and the target lacks the rows of other slots anyway.
+                // A key does not always tell its slot, and the target lacks the rows of other slots anyway. So a
+                // deletion is sent for every key in an exact section, which is a range of rows that belong to slots.
                 None => sections
                     .iter()
                     .any(|section| section.is_exact && section.contains(&key)),
@@ -304,8 +307,9 @@ fn after_key(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// Applies an `ImportRows` entry in the target. It is skipped unless it is the next one of the current session, so a
-/// repetition or a former leader's late proposal changes nothing.
+/// Applies an `ImportRows` entry in the target of a split. Each attempt to copy the rows is a session, whose entries
+/// are numbered. An entry is skipped unless it is the next one of the current session, so a repetition or a former
+/// leader's late proposal changes nothing.
 pub(crate) fn import(
     overlay: &mut Overlay<'_>,
     serving: &mut ServedSlots,
@@ -366,6 +370,7 @@ pub(crate) fn drop_some(
     serving: &mut ServedSlots,
     drop_slots: &DropSlots,
 ) -> Result<(), StorageError> {
+    // `serving.0.left` has a record for each range of slots that this shard has handed off.
     let is_meant = |left: &&mut SlotsLeft| left.target == drop_slots.target && !left.dropped;
     let Some(left) = serving.0.left.iter_mut().find(is_meant) else {
         return Ok(());
@@ -377,6 +382,7 @@ pub(crate) fn drop_some(
     let mut keys_to_delete = Vec::new();
     let mut failure = None;
     let mut next_key = None;
+    // Only the exact sections have rows that belong to slots. The others are copied whole, and stay.
     for section in slots
         .sections()
         .into_iter()

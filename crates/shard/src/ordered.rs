@@ -125,7 +125,9 @@ impl OrderedPage<'_> {
         }
     }
 
-    /// Reads all rows on the plan's access path, and keeps those that come first in the order.
+    /// Reads all rows on the plan's access path, and keeps those that come first in the order. `lists` has a snapshot
+    /// for each shard. Runs are sorted as they were at `as_of_ns`, the time of the first page. Returns the rows, and
+    /// the position of the next page if this one is full.
     fn read_by_sorting(
         &self,
         lists: &[Lists<'_>],
@@ -143,6 +145,7 @@ impl OrderedPage<'_> {
             };
             for (shard_index, shard_lists) in lists.iter().enumerate() {
                 let mut cursor = shard_lists.cursor(&section, None)?;
+                // `take` returns `None` for a duplicate, when several index entries lead to the same row.
                 while cursor.peek().is_some() {
                     let Some(row) = cursor.take()? else {
                         continue;
@@ -380,7 +383,9 @@ fn latest_time(lists: &[Lists<'_>]) -> Result<i64, StorageError> {
 }
 
 impl OrderedPosition {
-    /// The position of a row, as the row was at `as_of_ns`.
+    /// The position of a row, after which the next page begins. It describes the row as it was at `as_of_ns`, the time
+    /// of the first page. `group` is the row's value of the ordering attribute, and `class` says whether the run was
+    /// open.
     #[must_use]
     pub fn of(query: &Query, order: &Order, row: &VisibilityRecord, as_of_ns: i64) -> Self {
         let row_then = as_of(row, as_of_ns);

@@ -170,7 +170,8 @@ impl<'a> ScannedRows<'a> {
         self.group = Some(group);
         self.cursor = None;
 
-        // Within a group, all open runs come before all closed ones.
+        // Within a group, all open runs come before all closed ones. The class of a place says among which of them it
+        // is, and `End` is after all rows of the group.
         let position = match place {
             None => None,
             Some((Class::End, ..)) => return Ok(()),

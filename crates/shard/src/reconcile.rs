@@ -338,9 +338,11 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Repairs a child whose parent is in another shard. If the parent has lost the event that started it, the child is
-    /// marked as an orphan, which the parent adopts when it asks for that child again. If the child waits for a release
-    /// (the parent's permission to begin) that will not come, it is released.
+    /// Repairs a child whose parent is in another shard, after a quorum loss. `home` is the child with its shard.
+    ///
+    /// If the parent has lost the event that started it, the child is marked as an orphan, which the parent adopts when
+    /// it asks for that child again. If the child waits for a release (the parent's permission to begin) that will not
+    /// come, it is released.
     fn compare_parent(
         &mut self,
         home: &Home<'a>,
@@ -377,6 +379,8 @@ impl<'a> Comparison<'a> {
             .shard
             .run(&home.entity, first)?
             .map_or(i64::MIN, |record| record.start_ns);
+        // `end_ns` is the time at which the surviving log of the parent's shard ends. Only a child that began about
+        // then or later can have been forgotten.
         let is_recent = first_start_ns.saturating_add(CLOCKS_DIFFER_NS) >= self.end_ns(&parent);
 
         let initiated_event_id = details.parent_initiated_event_id;

@@ -247,7 +247,8 @@ struct Comparison<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    /// Keeps the pending operation that a row has, if it has one.
+    /// Adds the Nexus operation in a row to `pending`, if its run is open. Other rows are ignored. `caller` is the
+    /// row's entity with its shard.
     fn read_operation(
         &mut self,
         caller: Home<'a>,
@@ -286,7 +287,8 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Compares the callbacks that a row has, if it has any.
+    /// Compares the completion callbacks in a row of a workflow or a standalone activity with the pending Nexus
+    /// operations that they name. Other rows are ignored. `handler` is the row's entity with its shard.
     fn read_callbacks(
         &mut self,
         handler: Home<'a>,
@@ -322,8 +324,8 @@ impl<'a> Comparison<'a> {
     }
 
     /// Attaches a handler's completion callback to the pending operation that its token names. Each run of a handler's
-    /// chain has a copy, and the greatest `Delivery` counts. If the operation is not pending, reports it if its caller
-    /// has lost it.
+    /// chain has a copy, and the one with the greatest `Delivery`, which says how far its delivery has got, counts. If
+    /// the operation is not pending, reports it if its caller has lost it.
     fn compare_callback(
         &mut self,
         handler: &Home<'_>,
@@ -487,7 +489,9 @@ impl<'a> Cluster<'a> {
 
         Ok(
             match pending.callback.as_ref().map(|callback| callback.delivery) {
+                // The callback was delivered, yet the operation is pending, so the caller has lost its end.
                 Some(Delivery::Accepted | Delivery::Refused) => Some(NexusVerdict::ResultSentAgain),
+                // The handler's run is open without a cancel request, so it has lost the one that it had accepted.
                 Some(Delivery::AwaitsRun) if pending.is_cancellation_accepted() => {
                     if_repeatable(NexusVerdict::CancellationSentAgain)
                 }
@@ -497,6 +501,7 @@ impl<'a> Cluster<'a> {
                 // The run that ended the handler's chain was deleted, and only that one could tell how.
                 Some(Delivery::HandedOn) => Some(NexusVerdict::Undecided),
 
+                // In the remaining arms, no shard has a callback for the operation.
                 // The start is retried anyway. But another server may have delivered its result, and never does so again.
                 None if awaits_start(&pending.record) => {
                     let endpoint = self.endpoint_of(&pending.record);

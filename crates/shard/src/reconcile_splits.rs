@@ -127,7 +127,8 @@ fn group(groups: &[RecoveredShard], number: u32) -> Result<&RecoveredShard, Stor
         .ok_or_else(|| corrupt("the splits", "they name a shard too many"))
 }
 
-/// Adds the splits for which a shard has frozen slots, and whose beginning the metadata group has lost.
+/// Adds the splits whose beginning the metadata group has lost, but for which a shard has frozen slots, that is,
+/// stopped serving them. Each gets an empty target in `groups`.
 fn add_unknown_splits(
     groups: &mut Vec<RecoveredShard>,
     record: &mut SplitsRecord,
@@ -243,7 +244,8 @@ fn finish_handover(
     Ok(())
 }
 
-/// Makes the target's rows those of the source, and lets it serve them.
+/// Completes the copy of a split offline: makes the target's rows those of the source, and lets it serve them. Fails if
+/// the source has begun to delete them.
 fn fill_target(groups: &mut [RecoveredShard], split: &SplitRecord) -> Result<(), SplitError> {
     let source = group(groups, split.source)?;
     let target = group(groups, split.target)?;
@@ -256,7 +258,8 @@ fn fill_target(groups: &mut [RecoveredShard], split: &SplitRecord) -> Result<(),
     }
 
     sometimes!("recovery: target of a split filled offline");
-    // The session must differ from the one that the target has, and from 0, which stands for none.
+    // A session is one attempt to copy. Its number must differ from the one that the target has, and from 0, which
+    // stands for none.
     let session = target.shard.serving()?.0.session.wrapping_add(1).max(1);
     change_slots(&target.shard, |_, serving| {
         serving.begin(&BeginArrival { session });

@@ -28,7 +28,9 @@ use crate::{Shard, corrupt, listed};
 const ROWS_PER_BATCH: Knob<usize> = Knob::new("reindex: rows of a batch", 1_000, &[1, 3]);
 
 impl Shard {
-    /// Builds the index if it is missing, and returns how many rows it has indexed. This call blocks.
+    /// Builds the index of lists if it is missing, as in a shard that was written before there was one. It consists of
+    /// postings (index entries of values) and counters of runs by status. Returns how many rows it has indexed. This
+    /// call blocks.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -99,7 +101,8 @@ impl Shard {
         Ok(has_runs)
     }
 
-    /// Whether the newest closed run of any namespace lacks a posting.
+    /// Whether the newest closed run of any namespace lacks a posting (an index entry of one of its values). Those
+    /// postings are written last, so this shows an unfinished or outdated index.
     fn are_postings_missing(&self, view: &dyn StateView) -> Result<bool, StorageError> {
         let mut namespace_ids = Vec::new();
         self.namespaces(&mut |namespace| {

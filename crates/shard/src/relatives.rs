@@ -120,8 +120,9 @@ pub(crate) enum StopOrder {
     Terminate,
 }
 
-/// Whether the runs of an open chain prove that an order to stop, which was sent at `sent_ns` or
-/// later, has not reached it.
+/// Whether the runs of an open chain prove that an order to stop (a cancel request or a termination), which was sent at
+/// `sent_ns` or later, has not reached it. It walks back from the open run `last`. False also means that the retained
+/// runs cannot tell.
 pub(crate) fn has_missed_stop(
     home: &Home<'_>,
     last: RunId,

@@ -75,8 +75,9 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Writes the pair file, unless it is current, and records every later sync in it. Call this when a node has
-    /// started on these stores, which proves that they belong together.
+    /// Writes the pair file, unless it is current, and records every later sync in it. That file has the ids of the log
+    /// and the state, and how far the log was synced. Call this when a node has started on these stores, which proves
+    /// that they belong together.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -92,6 +93,7 @@ impl Pair {
             return Ok(());
         }
 
+        // `synced` is the sequence number of the last synced change, and `file` the number of a write-ahead log.
         let note = Note {
             synced: 0,
             file: tail::newest(log).unwrap_or_default(),

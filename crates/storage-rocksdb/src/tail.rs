@@ -52,7 +52,8 @@ pub(crate) fn read(directory: &Path) -> Result<Tail, StorageError> {
         let bytes = fs::read(&path).map_err(|error| io_error_at(&path, &error))?;
         let (extent, changes) = extent(&bytes);
 
-        // An invalid record is damage if another record follows it, in a later file or in the same one.
+        // `whole` is the offset at which the intact records end, and `resumes` says that another record begins after an
+        // invalid one. An invalid record is damage if another record follows it, in a later file or in the same one.
         let has_records = extent.whole > 0 || extent.resumes;
         let damage = match &tail.torn {
             Some((earlier, at)) if has_records => Some((earlier, *at)),

@@ -71,6 +71,7 @@ impl Client {
         let config = match options.verify {
             Verify::All => config.with_root_certificates(roots),
             Verify::ChainOnly | Verify::Nothing => {
+                // `inner` verifies the chain. With `None`, the certificate is not verified at all.
                 let inner = if options.verify == Verify::ChainOnly {
                     let builder = WebPkiServerVerifier::builder_with_provider(
                         Arc::new(roots),

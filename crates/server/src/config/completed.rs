@@ -89,6 +89,8 @@ pub fn complete(
     let definitions = Definitions::of(cli, which);
     let layers = layers(&definitions, file, &config.content, variables)?;
 
+    // None of these stops a start. `unknown` has the names that are no setting, `insecure` those that resemble a
+    // security setting, and `foreign` the variables that resemble none and may belong to other tools.
     let sentences = |remarks: &[Remark]| -> Vec<String> {
         remarks.iter().map(|remark| remark.sentence(file)).collect()
     };

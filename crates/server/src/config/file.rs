@@ -94,6 +94,7 @@ fn flatten(table: &DeTable<'_>, above: &[String], text: &str, entries: &mut Vec<
             continue;
         }
 
+        // `Strange` stands for a shape that no setting takes, such as a list of tables.
         let value = match value.get_ref() {
             DeValue::Array(items) => {
                 let items: Option<Vec<String>> =

@@ -116,6 +116,7 @@ impl Layers {
                 .find(&name)
                 .filter(|_| !is_in_dynamic_table(&entry))
             else {
+                // The entry is no setting of the server, or it is in the table `[dynamic]` of Temporal's keys.
                 self.add_other_entry(definitions, &entry);
                 continue;
             };
@@ -255,6 +256,7 @@ impl Layers {
             values,
             origin,
         };
+        // The slot is the key under which a later source overrides this value. Here it is the setting's name.
         self.given.insert(given.slot(), given);
     }
 

@@ -20,6 +20,8 @@ const WRITTEN_FILES: [&str; 1] = ["audit-log"];
 pub fn check(completed: &EffectiveConfig) -> Result<String, ConfigError> {
     let mut report = String::new();
 
+    // There is a reason for each security file that this user cannot read, or whose directory this machine lacks. That
+    // is no mistake, since the server may run as another user or elsewhere.
     let reasons = inaccessible_files(completed);
     if reasons.is_empty() {
         check_security(completed)?;

@@ -102,6 +102,7 @@ fn check_data(path: &Path, node_name: &str) -> Result<(), ConfigError> {
         return Ok(());
     }
 
+    // `stored` is the directory's identity. A missing or empty directory has none, and any node may use it.
     if let Some(stored) = data_dir::look(path)? {
         let wanted = Identity {
             name: node_name.into(),

@@ -131,8 +131,9 @@ impl OfflineDirectory {
     }
 }
 
-/// Applies to `state` the entries of `log` that it does not have yet. Returns the placement of the shards, and the
-/// groups whose log could not be applied.
+/// Applies to `state` the entries of `log` that it does not have yet. `shards` is the number of shards with which the
+/// cluster was founded. Returns the placement, which says which shard has which workflows, and the Raft groups whose
+/// log could not be applied.
 pub fn catch_up(
     state: &Arc<dyn StateStore>,
     log: &dyn LogStore,

@@ -52,6 +52,8 @@ pub async fn start(
         ..config
     };
     let persist_identity = data.identity_writer();
+    // `expect` is `--bootstrap-expect`. `agreed` is the cluster that the data directory belongs to already, or `None`
+    // if the node has yet to found or join one. `keep` persists that cluster once it is agreed.
     let joining = JoinConfig {
         node_id: identity.node_id,
         name: settings.name.clone(),

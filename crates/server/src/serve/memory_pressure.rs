@@ -49,6 +49,8 @@ fn follow_budget(configured: Option<u64>, resources: &Resources) {
     };
 
     loop {
+        // `configured` is the budget from the settings, if they have one. `limit` is `None` if nothing limits the
+        // process.
         let limit = memory_budget::current(configured);
         let budget = resources.resize(limit);
         if budget != pressure.budget {

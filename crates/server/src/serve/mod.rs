@@ -150,6 +150,7 @@ async fn open_node(
 ) -> Result<Node, ServeError> {
     let opened = stores::open(data, sockets.resources.memory)?;
     let stores = opened.stores.clone();
+    // `evidence` is where the node keeps its alarms, and checkpoints of replicas that are rebuilt.
     let config = Config {
         evidence: opened.evidence(data),
         audit: sockets.callers.audit.clone(),
@@ -434,6 +435,8 @@ fn http_origin(settings: &Settings, sockets: &Sockets) -> Option<String> {
 fn node_config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> Config {
     let identity = data.identity();
 
+    // With `awaits_promotion_check`, the node is held until its archiver has checked that no standby cluster was
+    // promoted in its place. `own_origin` is how other servers reach its HTTP port, if they can.
     Config {
         cluster_id: identity.cluster_id.clone(),
         level: Arc::new(FeatureLevel::new(

@@ -43,6 +43,7 @@ pub fn share(has_http: bool, has_ui: bool) -> ConnectionLimits {
         };
         current < *files && setrlimit(Resource::Nofile, raised).is_ok()
     };
+    // macOS may refuse `highest` even if the hard limit allows it, but accepts `OPEN_MAX`.
     let files = [highest, OPEN_MAX]
         .into_iter()
         .find(try_raise)

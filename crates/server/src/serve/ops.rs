@@ -185,6 +185,7 @@ impl Probes {
             }];
         };
 
+        // Each field is a problem, or `None` if there is none. `machine` is about the node's disk and its peer port.
         let readiness = node.own_readiness();
         let check = |name: &str, problem| Check {
             name: name.into(),

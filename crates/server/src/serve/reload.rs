@@ -199,6 +199,7 @@ impl Reload {
                 self.tune(settings).map(|()| false),
             );
         };
+        // `log_outcome` returns whether it has logged a change or an error.
         let settings = inner.settings.as_mut();
         let mut changed = settings.is_some_and(|settings| {
             log_outcome("the settings", settings.again(is_requested, &take_over))

@@ -223,6 +223,8 @@ impl Settings {
             Some(UiSettings::dev(&flags.ui, listen)?)
         };
 
+        // `--tls-outside` says that a proxy terminates TLS. It may forward anonymous clients, so they must
+        // authenticate.
         Ok(Self {
             listen,
             ui,

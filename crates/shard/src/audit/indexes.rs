@@ -98,7 +98,7 @@ fn check_tasks(auditor: &mut Auditor<'_>) {
     auditor.check_read(result);
 }
 
-/// Whether the record that a task row belongs to refers back to the row.
+/// Whether the record that a task row belongs to refers back to the row, by the row's sequence number.
 fn is_task_awaited(shard: &Shard, row: &TaskRow) -> Result<bool, StorageError> {
     // Task rows are also used for outbound calls, which the leader makes, and for the claims of a running activity
     // attempt on its permit and its worker.
@@ -146,7 +146,8 @@ fn check_timers(auditor: &mut Auditor<'_>) {
             batch_timer_count += 1;
         }
 
-        // A deleted schedule is in no list, so only its timer names it.
+        // If this entity's rows cannot be read, it is reported by name. A deleted schedule is in no list, so only its
+        // timer names it.
         let run = NamedRun::new(&row.namespace_id, &row.workflow_id, &row.run_id);
         record_if_damaged(auditor, || Some(run.entity.clone()));
 
@@ -161,6 +162,7 @@ fn check_timers(auditor: &mut Auditor<'_>) {
         true
     });
 
+    // A job's record does not say when its retention timer is due, so only the numbers are compared.
     if result.is_ok() && batch_timer_count < auditor.closed_jobs {
         auditor.report.add(
             About::Work,
@@ -397,6 +399,7 @@ fn problem_of_list_row(
 
     let postings = listed::posting_keys(keys, &row);
     expected.postings += postings.len() as u64;
+    // The status counters cover only the workflows of the namespace's users.
     if is_counted(&row) {
         let counter_key = listed::counter(keys, &row)?;
         *expected.counters.entry(counter_key).or_default() += 1;

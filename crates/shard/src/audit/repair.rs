@@ -260,8 +260,8 @@ impl Shard {
         Ok(progress.rows)
     }
 
-    /// Copies the rows of all entities, and resumes at the next slot when it meets damage. Returns
-    /// the slots at which it was interrupted, each with the key that it had reached.
+    /// Copies the rows of all entities, and resumes at the next slot (hash bucket of workflow ids) when it meets
+    /// damage. Returns the slots at which it was interrupted, each with the key that it had reached.
     fn copy_entities(
         &self,
         into: &dyn StateStore,
@@ -298,7 +298,9 @@ impl Shard {
         Ok(interrupted_slots)
     }
 
-    /// The entities of the interrupted slots that come after the key which the copy had reached.
+    /// The entities that a copy has skipped because of damage. `interrupted_slots` has the slots (hash buckets of
+    /// workflow ids) in which it met damage, each with the key that it had reached. The entities after that key were
+    /// skipped.
     ///
     /// A scan cannot get past damage to find them. But lists name most entities, timers name the
     /// deleted schedules, and namespaces name those with the settings of task queues.

@@ -505,7 +505,8 @@ impl RunAudit {
         Ok(())
     }
 
-    /// Checks the timers of the run as a whole, and the rows of its pending workflow task.
+    /// Checks that the timers of the run as a whole, and the task and timer of its pending workflow task, have their
+    /// rows. A time or a `task_sequence` of 0 in the record means that there is no such row.
     fn check_run(&mut self, shard: &Shard, record: &RunRecord) -> Result<(), StorageError> {
         use timer_row::Kind;
 
@@ -572,6 +573,8 @@ impl RunAudit {
     ) -> Result<(), StorageError> {
         let what = format!("activity {}", activity.activity_id);
 
+        // Only an input with `input_row_bytes` above 0 has a row of its own. Likewise, a sequence or a time of 0 below
+        // means that there is no such row.
         if activity.input_row_bytes > 0 {
             let input_row = activity_input_row(self.id, activity.scheduled_event_id);
             if !has_key(shard, &shard.keys().row(&self.entity, &input_row))? {
@@ -617,7 +620,8 @@ impl RunAudit {
         Ok(())
     }
 
-    /// Checks that a Nexus operation has the tasks of its start and cancel calls, and its timer.
+    /// Checks that a Nexus operation has the tasks of its start and cancel calls, and its timer. A sequence or a time
+    /// of 0 in the record means that there is no such row.
     fn check_operation(
         &mut self,
         shard: &Shard,

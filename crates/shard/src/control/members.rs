@@ -51,7 +51,8 @@ fn change(cluster: &mut ClusterRecord, put: &PutMember) -> bool {
         copy_operator_flags(stored, &mut member);
     }
 
-    // An expected value of 0 accepts any.
+    // The incarnation is a random number that the member's process draws at each start, and the epoch counts the
+    // changes of this record. An expected value of 0 accepts any.
     let is_expected = |expected: u64, actual: u64| expected == 0 || expected == actual;
     let incarnation = stored.map_or(0, |stored| stored.incarnation);
     let is_up_to_date = is_expected(put.expected_incarnation, incarnation)

@@ -53,7 +53,8 @@ pub(crate) fn apply(
         Some(Op::PutArchive(record)) => effects.extend(archive::put(overlay, record, now_ns)?),
         Some(Op::PutArchival(record)) => archival::put(overlay, record),
 
-        // These change which slots the shard serves, which is written below.
+        // These are steps of a split. They change which slots (hash buckets of workflow ids) the shard serves, which is
+        // written below.
         Some(Op::UndoSplit(undo)) => is_serving_changed = serving.undo(overlay.keys.0, undo.target),
         Some(Op::BeginArrival(begin)) => is_serving_changed = serving.begin(begin),
         Some(Op::EndArrival(end)) => is_serving_changed = serving.end(end),

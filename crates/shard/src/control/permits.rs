@@ -69,6 +69,7 @@ pub(crate) fn raise_lowest(
     namespace_id: &str,
     command: &FencePermits,
 ) -> Result<Result<Reply, Error>, StorageError> {
+    // A shard is arriving while it is the target of a split that is still copying rows to it.
     if serving.0.arriving {
         return Ok(Err(Error::Unavailable(
             "the shard does not have all of its rows yet".into(),
@@ -88,6 +89,7 @@ pub(crate) fn raise_lowest(
     let stored = overlay.record::<Permit>(&key, WHAT)?.unwrap_or_default();
     let requested = command.lowest.unwrap_or_default();
 
+    // `begins` says that the command opens a session. Without it, only a permit of the stored session can be raised.
     let raises_in_session =
         session(&stored) == session(&requested) && stored.number < requested.number;
     let begins_later_session = command.begins && session(&stored) < session(&requested);

@@ -93,6 +93,8 @@ fn begin_or_advance(record: &mut SplitsRecord, put: &PutSplit) -> bool {
         return false;
     };
     let is_same = (stored.source, stored.from, stored.to) == (split.source, split.from, split.to);
+    // In `Copying` the rows are copied to the target. In `Served` the target serves the slots, and in `Done` the source
+    // has deleted its rows of them.
     let is_next = match (stored.phase(), split.phase()) {
         // A split that can still be aborted must be committed first.
         (Phase::Copying, Phase::Served | Phase::Done) => !stored.is_abortable,

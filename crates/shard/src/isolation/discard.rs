@@ -128,7 +128,8 @@ impl Shard {
             )));
         }
 
-        // An older feature level has no discards, and a strict shard wants none. There the failure is an error.
+        // An older feature level has no discards, and a strict shard is set to fail instead of discarding an entry.
+        // There the failure is an error.
         if !pass.has_fault_isolation() || (self.is_strict && reason.is_some()) {
             return Err(corrupt(
                 "an entry of the log",
@@ -138,6 +139,7 @@ impl Shard {
 
         let command = entry.command.clone().unwrap_or_default();
         let named = entities::named_by(&pass.overlay, &command)?;
+        // The culprits are the entities to blame for the failure, which are later set aside.
         let culprits = if reason.is_some() {
             self.culprits(pass, index, &entry, &named)?
         } else {

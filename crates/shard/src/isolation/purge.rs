@@ -49,6 +49,7 @@ pub(super) fn by_force(
     let is_narrow = level >= features::NARROW_FORCE;
     match &command.op {
         Some(Op::Terminate(_)) => {
+            // With `None`, the tasks and timers of all the workflow's runs are removed.
             let only_run = current_run(overlay, entity)?.filter(|_| is_narrow);
             remove_work_of_terminated(overlay, entity, only_run.as_deref(), effects)?;
             Ok(true)

@@ -49,6 +49,10 @@ impl ChainState {
 impl Search<'_> {
     /// Compares a parent's record of a child with the child itself, and reports a message between them that was lost:
     /// the start, the parent close policy, the permission to begin, or the child's end.
+    ///
+    /// A home is an entity with its shard. A suspicion is reported unless a message in an outbox or a lagging replica
+    /// may explain it. Its `sent_task_id` serves to rule out lag, and is `None` if the rows do not show when the
+    /// message was sent.
     pub(super) fn compare_child(
         &mut self,
         parent: &ScannedRun<'_>,
@@ -63,6 +67,7 @@ impl Search<'_> {
             return Ok(());
         }
 
+        // If no replica here serves the child, `home_of` counts the case as undecided.
         let Some(child_home) = self.home_of(&parent.home, &child.workflow_id) else {
             return Ok(());
         };
@@ -82,6 +87,7 @@ impl Search<'_> {
             return Ok(());
         };
 
+        // The chain is the child's first run and its successors. It is `Gone` if its last run is erased.
         match ChainState::of(&child_home, first)? {
             ChainState::Open(last, record) => {
                 self.compare_open_child(parent, child, &child_home, last, &record)
@@ -161,6 +167,8 @@ impl Search<'_> {
             return Ok(());
         }
 
+        // The task id of the event that recorded the start shows when the release was sent, and so whether the child's
+        // replica merely lags. Without that event it is `None`, and the case may stay undecided.
         let sent_task_id = match child.started_event_id {
             0 => None,
             event_id => task_id_of(&parent.home, parent.id, event_id)?,
@@ -233,7 +241,10 @@ impl Search<'_> {
         })
     }
 
-    /// Suspects a lost `ChildClosed`, for a child whose chain has ended with the run `last` while its parent still waits.
+    /// Suspects a lost `ChildClosed`, for a child whose chain has ended with the run `last` while its parent still
+    /// waits. `record` is that of `last`, and `child_home` is the child with its shard.
+    ///
+    /// The suspicion is reported with a remedy, unless a message in an outbox or a lagging replica may explain it.
     fn suspect_end(
         &mut self,
         parent: &ScannedRun<'_>,
@@ -250,8 +261,12 @@ impl Search<'_> {
         // A child reports to the run that started it. After a reset that run may be erased, so the
         // run that waits now must ask.
         let reports_to_this_run = details.parent_run_id == parent.record.run_id;
+        // `sent_task_id` is the task id of the child's last event, which shows when the message was sent. It serves to
+        // test whether the parent's replica has caught up with that message. With `None` that cannot be tested, so the
+        // case stays undecided wherever the replica could lag.
         let (remedy, sent_task_id) = if reports_to_this_run {
             let task_id = task_id_of(child_home, last, record.next_event_id - 1)?;
+            // The 0 is in place of an event id, which this kind of remedy does not need.
             (Remedy::new(child_home, Kind::TellEnd, last, 0), task_id)
         } else {
             let event_id = child.initiated_event_id;
@@ -300,6 +315,8 @@ impl Search<'_> {
         if child_record.is_some() {
             return Ok(());
         }
+        // With `None`, the time at which the release was sent is unknown. The case then stays undecided wherever the
+        // child's replica could lag.
         self.suspect_release(&parent_home, &child.home, child.id, None)
     }
 
@@ -323,7 +340,8 @@ impl Search<'_> {
             return Ok(());
         }
 
-        // On a replica that lags, an open run may yet be terminated.
+        // On a replica that lags, an open run may yet be terminated. No time of sending is known here (`None`), so the
+        // check passes only where the replica cannot lag behind the parent's.
         if record.close_ns == 0 && !self.has_caught_up(&parent.home, &child_home, None)? {
             self.undecided.lagging += 1;
             return Ok(());

@@ -363,15 +363,19 @@ impl<'a> Search<'a> {
         Ok(has_message)
     }
 
-    /// Whether the receiver's replica has every delivery that the sender's has acknowledged, up to
-    /// the message in question. `sent_task_id` is the `task_id` of an event that was written when
-    /// the message was sent, or later.
+    /// Whether the receiver's replica has every delivery that the sender's has acknowledged, up to the message in
+    /// question. False also means that this cannot be shown.
+    ///
+    /// `sent_task_id` is the `task_id` of an event that was written when the message was sent, or later. It is `None`
+    /// if the rows do not show when that was.
     fn has_caught_up(
         &self,
         sender: &Home<'_>,
         receiver: &Home<'_>,
         sent_task_id: Option<i64>,
     ) -> Result<bool, StorageError> {
+        // The replicas are consistent if none can lag behind what another has acknowledged from it, as on a single
+        // node.
         if self.replicas.are_consistent || sender.group == receiver.group {
             return Ok(true);
         }
@@ -385,7 +389,8 @@ impl<'a> Search<'a> {
             return Ok(false);
         }
 
-        // The receiver's low-water mark for a slot passes a message only after its sender has seen it acknowledged.
+        // The receiver's low-water mark for a slot is the sequence below which all messages from that slot are
+        // acknowledged. It passes a message only after its sender has seen it acknowledged.
         let mark = receiver
             .shard
             .read(|rows| rows.low_water_mark(sender.slot()))

@@ -242,6 +242,7 @@ impl SummaryBuilder {
         };
         let receiver = &mut self.receiver;
 
+        // The record has counted more signals than the run's events show, so a missing signal proves no loss.
         receiver.has_dropped_signals |= signal_count < record.signal_count;
         for signal in signals {
             *receiver.signals.entry(signal).or_default() += 1;

@@ -173,6 +173,8 @@ impl Search<'_> {
 
         let mut by_receiver: BTreeMap<&str, Vec<&Request>> = BTreeMap::new();
         for request in sent.requests.values() {
+            // Up to `migrated_until_ns`, a request may have been sent on the server that the namespace was migrated
+            // from.
             let was_sent_here = earliest_ns(sender, request) > sender.namespace.migrated_until_ns;
             if was_sent_here && request.acknowledged_ns.is_some() {
                 by_receiver
@@ -197,6 +199,7 @@ impl Search<'_> {
         home: &Home<'_>,
         requests: &[&Request],
     ) -> Result<(), StorageError> {
+        // There is no summary of a workflow that has too many runs and signals to keep in memory.
         let Some(receiver) = self.receivers.get(home)? else {
             self.undecided.oversized += requests.len() as u64;
             return Ok(());
@@ -215,6 +218,8 @@ impl Search<'_> {
                 continue;
             };
 
+            // A request that is no signal is a cancel request. It is lost only if the receiver's replica does not just
+            // lag.
             if let Some(signal) = &request.signal {
                 equal_signals
                     .entry(signal.fingerprint)
@@ -358,6 +363,8 @@ fn trace_in_workflow<'a>(
 ) -> Result<Option<Traceable<'a>>, StorageError> {
     let sent_ns = earliest_ns(sender, request);
     let acknowledged_ns = request.acknowledged_ns.unwrap_or(i64::MAX);
+    // A period is a stretch of time in which some retained run of the receiver was open at every moment. This is the
+    // last one that began before the request was sent.
     let Some(period) = receiver.period_before(sent_ns) else {
         return Ok(None);
     };

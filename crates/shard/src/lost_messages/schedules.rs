@@ -27,7 +27,12 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Reports a running action whose workflow has missed its cancellation or termination, has ended, or no longer exists.
+    /// Reports a running action whose workflow has missed its cancellation or termination, has ended, or no longer
+    /// exists. An action is a workflow that the schedule has started, and `home` is the schedule with its shard.
+    ///
+    /// Nothing is reported if a message in an outbox or a lagging replica may explain it. `sent_task_id` shows when the
+    /// message was sent, and serves to rule out lag. With `None`, the case stays undecided wherever a replica could
+    /// lag.
     fn compare_action(
         &mut self,
         home: &Home<'_>,

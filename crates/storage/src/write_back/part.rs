@@ -75,7 +75,8 @@ impl Part {
             .find_map(|rows: &BTreeMap<Key<'a>, _>| rows.get(&key))
     }
 
-    /// Sets a row, or deletes it if `value` is `None`.
+    /// Sets a row, or deletes it if `value` is `None`. Returns how many bytes of memory that takes, and how many it
+    /// frees.
     pub fn change(&mut self, key: Vec<u8>, value: Option<Bytes>) -> SizeChange {
         let size = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         let taken = size(&value);
@@ -89,6 +90,8 @@ impl Part {
                 }
             }
             Entry::Vacant(place) => {
+                // If the first change of a row is a put, the store probably lacks the key. A later deletion may then
+                // need no tombstone.
                 let key_bytes = place.key().bytes().len();
                 place.insert(DirtyRow {
                     may_be_new: value.is_some(),

@@ -59,7 +59,8 @@ pub struct ForkFlags {
     pub client: ClientFlags,
 }
 
-/// Forks a workflow and, if the fork is in another namespace, its children. Prints where each goes on.
+/// Forks a workflow: copies it as it was at an earlier event. If the fork is in another namespace, its children are
+/// forked too. Prints where each goes on.
 pub fn run(flags: &ForkFlags) -> Result<(), ForkError> {
     let from = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
     let (to, profile_namespace) = match (&flags.to, &flags.to_profile) {
@@ -184,7 +185,8 @@ fn report(flags: &ForkFlags, forked: &ForkOutcome, to: &Target, namespace: &str)
         "{workflow_id} goes on at {to} in namespace {namespace} from event {event}, as run {run_id}{state}"
     )));
 
-    // `--at` applies only to the workflow that the operator has named, not to its children.
+    // `--at` applies only to the workflow that the operator has named, not to its children. There is a `reason` only if
+    // the history was cut at another event than the requested one.
     let is_named_workflow = flags.new_id.as_ref().unwrap_or(&flags.workflow_id) == workflow_id;
     if is_named_workflow && let Some(reason) = forked.reason {
         say(format_args!("  not from event {}: {reason}", flags.at));

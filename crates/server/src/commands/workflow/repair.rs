@@ -92,8 +92,9 @@ fn show_plan(flags: &RepairFlags) -> Result<usize, RepairError> {
     Ok(planned)
 }
 
-/// Sends the repairs of the file one by one, except those with a risk that the flags have not accepted. A workflow that
-/// is not found does not stop the others, but fails the command at the end.
+/// Sends the repairs that `data check` has written to the file, one by one. It skips findings that have no repair, and
+/// repairs with a risk (a late signal, or a child taken for terminated) that the flags have not accepted. A workflow
+/// that is not found does not stop the others, but fails the command at the end.
 async fn repair(flags: &RepairFlags, target: &Target) -> Result<(), RepairError> {
     let mut admin = target.admin().await?;
     let mut repaired = 0;

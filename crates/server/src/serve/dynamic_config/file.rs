@@ -144,7 +144,8 @@ impl DynamicFile {
         for_all.extend_from_slice(pairs);
 
         let mut config = DynamicConfig::parse(&for_all)?;
-        // The file's capped values are listed in its report instead.
+        // A capped value exceeds its key's ceiling, which applies instead. Only those of `pairs` are kept here, since
+        // the file's are listed in its report.
         config.capped = DynamicConfig::parse(pairs)?.capped;
 
         for (name, overrides) in by_namespace {
@@ -170,6 +171,7 @@ impl DynamicFile {
                 pair.split_once('=')
                     .is_some_and(|(key, _)| setting_of(key) == setting_of(&value.key))
             };
+            // A pair overrides only a value for all namespaces, of a key that can be set here.
             let is_replaced = value.namespace.is_none()
                 && key_of(&value.key).is_some()
                 && pairs.iter().any(is_same);
@@ -184,6 +186,7 @@ impl DynamicFile {
                 Verdict::Obeyed => report.obeyed.push(shown),
                 Verdict::Partly(why) => report.not_obeyed.push(format!("{shown}: {why}")),
                 Verdict::NotObeyed(why) => report.not_obeyed.push(format!("{shown}: {why}")),
+                // The key tunes a part of Temporal that does not exist here.
                 Verdict::Meaningless => report.meaningless.push(shown),
             }
         }
@@ -401,10 +404,12 @@ impl Value {
     ///
     /// `first_lines` has the line of the key's first value for each namespace so far, and is updated.
     fn judge(&self, first_lines: &mut BTreeMap<Option<String>, usize>) -> Result<Verdict, Mistake> {
+        // `key_of` knows the keys that can be set here.
         let Some(known) = key_of(&self.key) else {
             return Ok(others::judge(&self.key, self.text.as_deref()));
         };
 
+        // `constraints` has all but the namespace, and none of them is supported.
         match (self.constraints.first(), &self.namespace, known.scope) {
             (Some((name, _)), ..) => {
                 return Ok(Verdict::NotObeyed(format!(
@@ -468,6 +473,7 @@ impl Value {
             ));
         }
 
+        // `capped` has an entry if the value exceeds the key's ceiling, which then applies instead.
         Ok(config
             .capped
             .first()
