@@ -168,6 +168,7 @@ fn fire_row(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyRes
                 return Ok(false);
             }
 
+            // The delay before the first workflow task, from a start delay, a cron schedule or a retry, has ended.
             end_backoff(tx, run);
             // If an update has made a speculative task during the backoff, its events are written now.
             speculative::make_normal(tx, run);
@@ -177,6 +178,7 @@ fn fire_row(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyRes
         Kind::Activity => activities::timer_fired(tx, run, row),
         Kind::UserTimer => timers::fired(tx, run, row),
         Kind::NexusOperation => in_workflow::timer_fired(tx, run, row),
+        // A run that skips time has reached the target of its fast-forward in real time.
         Kind::FastForward => {
             time_skipping::target_reached(tx, run, row);
             Ok(false)

@@ -34,6 +34,7 @@ pub fn ensure_not_held(namespace: &NamespaceRecord) -> Result<(), Error> {
 pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyResult<Reply> {
     // A migration copies in numbered passes. A late command of an earlier pass must not overwrite a newer copy, and no
     // command may change a namespace that has been opened to clients.
+    // It is not open yet in the phase `Copying`, nor in `Fenced`, in which the source is being stopped.
     let namespace = tx.namespace()?;
     let takes_copy = namespace.migration.as_ref().is_some_and(|migration| {
         matches!(migration.phase(), Phase::Copying | Phase::Fenced)

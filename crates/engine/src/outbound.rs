@@ -68,6 +68,7 @@ pub fn read(store: &dyn Store, row: &TaskRow) -> Result<Option<Call>, Fault> {
 /// Builds the outbound call that a task row stands for: the delivery of a callback, or the start or cancellation of a
 /// Nexus operation. `None` if the row is stale, because that callback or operation no longer waits for it.
 fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> ApplyResult<Option<Call>> {
+    // A call's attempts record the sequence number of the task row that it waits for.
     let has_row =
         |attempts: &Option<CallAttempts>| or_default(attempts).task_sequence == row.sequence;
     let namespace = tx.namespace()?;
@@ -135,6 +136,7 @@ fn callback_of(
     record: CallbackRecord,
     namespace: &str,
 ) -> ApplyResult<Option<Call>> {
+    // The times are those of the start and of the end. `reference` is the event to which the completion links.
     let (outcome, reference, [started_ns, close_ns]) = if record.update_id.is_empty() {
         // The workflow's outcome is in its last event.
         let last = report::event(tx, run, run.record.next_event_id - 1)?
@@ -142,6 +144,7 @@ fn callback_of(
         let outcome = last
             .and_then(outcome_of)
             .ok_or_else(|| Fault(format!("run {} has no end to deliver", run.id)))?;
+        // A callback without the id of an attaching request came with the workflow's start.
         let reference = match record.attached_request_id.as_str() {
             "" => event_reference(1, EventType::WorkflowExecutionStarted),
             request_id => request_reference(request_id, EventType::WorkflowExecutionOptionsUpdated),

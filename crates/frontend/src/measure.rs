@@ -119,6 +119,7 @@ impl Calls {
         namespace: &str,
         Budget(budget): Budget,
     ) -> CallTimer<'_, R> {
+        // Only namespaces that exist get metrics of their own, so that made-up names create no series.
         let namespace = self.in_namespace(service, namespace);
         let handles = namespace.as_deref().unwrap_or(&self.unknown);
         if let Some(call) = self.call(handles, number) {

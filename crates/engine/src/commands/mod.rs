@@ -173,6 +173,7 @@ pub(crate) fn complete(
         return Err(Error::FailedPrecondition(text.into()).into());
     }
 
+    // A worker keeps a task alive by forcing a new one with each completion. Such a streak has a time limit.
     if time_out_heartbeat_streak(tx, &mut run, &request) {
         // Schedule a new task in place of the one that has timed out.
         workflow_task::wake(tx, &mut run)?;
@@ -183,6 +184,7 @@ pub(crate) fn complete(
     }
 
     match apply(tx, &mut run, &request, command) {
+        // `size` is the bytes of events that the completion has written.
         Ok(summary) if summary.size > tx.context.limits.transaction_size_max() => {
             refuse_oversized_completion(tx, &token, summary.size)
         }
@@ -206,7 +208,8 @@ fn save_completion(
         None
     };
 
-    // A speculative task that was dropped without writing any event does not count as a state transition.
+    // A speculative task, which only carries updates, is dropped without an event if the worker rejects them all. The
+    // reply then names the event to rewind to, and the save does not count as a state transition.
     let response = summary.completed.response.as_ref();
     let was_task_dropped = response.is_some_and(|response| response.reset_history_event_id != 0);
     if was_task_dropped {
@@ -267,6 +270,7 @@ fn reject(
     let is_fatal = matches!(rejection, Rejection::Fatal(..));
     let (cause, text) = match rejection {
         Rejection::Bad(cause, text) | Rejection::Fatal(cause, text) => (cause, text),
+        // A refusal of the request and a fault of the store leave the task as it is.
         Rejection::Refused(error) => return Err(error.into()),
         Rejection::Broken(fault) => return Err(fault.into()),
     };
@@ -337,6 +341,7 @@ fn time_out_heartbeat_streak(
         && !(request.commands.is_empty() && request.messages.is_empty());
     let is_heartbeat = request.force_create_new_workflow_task && !has_progress;
 
+    // `original_scheduled_ns` is when the first task of this series of heartbeats was scheduled.
     let streak_ns = tx.now().saturating_sub(task.original_scheduled_ns);
     if !is_heartbeat || streak_ns <= HEARTBEAT_STREAK_TIMEOUT_NS {
         return false;

@@ -120,7 +120,8 @@ pub(super) fn apply_remaining_messages(completion: &mut Completion<'_, '_>) -> C
 }
 
 /// Applies one message to its update, or rejects the completion if the update's state does not
-/// allow the message.
+/// allow the message. `Sent` means that the worker was given the update and has not answered yet. `Unknown` means
+/// that the update has no row, and that the leader does not know of having sent it.
 fn apply_message(completion: &mut Completion<'_, '_>, message: &Message) -> CommandResult<()> {
     let id = message.protocol_instance_id.as_str();
     let body = decode_body(completion.tx, message)?;
@@ -325,7 +326,8 @@ fn complete(
     put(tx, run, id, &record);
 }
 
-/// Whether `task` is speculative and can be dropped without writing its events.
+/// Whether `task` is speculative and can be dropped without writing its events. A speculative task only carries
+/// updates, and its events are not in history yet.
 ///
 /// The worker must have done nothing but reject updates. It must also have seen no new events with
 /// the task, or only a few and be able to process them again.

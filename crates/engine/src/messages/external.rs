@@ -102,6 +102,7 @@ pub(crate) fn request_cancel(
         return Ok(not_found);
     }
 
+    // `add_request` returns false if the run was asked to cancel before.
     let request =
         CancelRequest::of_workflow(message, cancel.reason.clone(), cancel.request_id.clone());
     if cancellation::add_request(tx, &mut run, request)? {

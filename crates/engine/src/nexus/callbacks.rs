@@ -165,6 +165,7 @@ pub(crate) fn take_result(
     record: &mut CallbackRecord,
     report: &EndNexusAttempt,
 ) -> ApplyResult<()> {
+    // A result is refused if its attempt has one already, or was withdrawn.
     attempts::check_awaited(record.attempts.as_ref(), report)?;
 
     let (state, failure) = match report

@@ -46,6 +46,7 @@ pub(crate) fn cancellation_state(attempts: &CallAttempts) -> NexusOperationCance
 #[allow(deprecated)]
 pub(crate) fn operation_info(record: NexusOperationRecord) -> PendingNexusOperationInfo {
     let state = state_of(&record);
+    // `start` has the attempts at the call that starts the operation, and `ended` counts those with a result.
     let start = record.start.unwrap_or_default();
     let cancellation_info = record.cancellation.map(|cancellation| {
         let attempts = cancellation.attempts.unwrap_or_default();

@@ -59,6 +59,7 @@ pub(crate) fn attach(
     sometimes!("nexus: callback attached to an update");
     callbacks::check_room(&run, &new)?;
     add(tx, &mut run, id, &command.request_id, &new);
+    // The update has ended already, so its callbacks are due at once.
     if update.completed_event_id != 0 || !run.is_open() {
         completed(tx, &mut run, id)?;
     }

@@ -480,6 +480,7 @@ fn tell_close(
     let Some(mut child) = get(tx, &run, message.initiated_event_id)? else {
         return Ok(());
     };
+    // After a reset, the same event id may have initiated another child.
     if !is_sender(&run, &child, message, closed) {
         return Ok(());
     }
@@ -609,6 +610,7 @@ pub(crate) fn leave(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
             continue;
         }
 
+        // The run id is empty until the child's start is recorded.
         if child.run_id.is_empty() {
             withdraw(tx, run, &child);
         }

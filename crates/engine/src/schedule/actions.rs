@@ -38,6 +38,7 @@ impl Schedule {
     /// Works off the buffer of due actions: starts those that the overlap policies allow, and cancels or terminates the
     /// running workflows if the policies say so.
     pub(super) fn work_off(&mut self, tx: &mut Transaction<'_>) -> ApplyResult<()> {
+        // A definition without a workflow to start has no use for its actions.
         if self.workflow().is_none() {
             self.record.buffered.clear();
         }
@@ -120,6 +121,7 @@ impl Schedule {
         let second = now.as_nanos().div_euclid(SECOND);
         let record = &self.record;
         let buffered = record.buffered.iter().map(|action| action.nominal_ns);
+        // `by_clock` is the spec's own action, and `asked_for` has the nominal times of starting and recent ones.
         let by_clock = self
             .acts_at(second)
             .then_some(second.saturating_mul(SECOND));

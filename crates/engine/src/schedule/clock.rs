@@ -42,6 +42,7 @@ pub(crate) fn fire(
     let Some(mut schedule) = Schedule::find(tx)? else {
         return Ok(empty());
     };
+    // The row may belong to an earlier schedule with this id, or have been replaced by another timer.
     let is_stale = schedule.record.run_id != row.run_id || schedule.record.timer_ns != row.due_ns;
     if is_stale {
         return Ok(empty());
@@ -345,6 +346,8 @@ impl Schedule {
             return now.saturating_add(1);
         }
 
+        // A schedule may act if it is not paused and has actions left. `processed_ns` is the time up to which its
+        // actions have been handled.
         if self.may_act()
             && let Some(next) = self.next_after(self.record.processed_ns)
         {

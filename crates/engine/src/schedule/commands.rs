@@ -30,6 +30,7 @@ pub(crate) fn create(
     request: &CreateScheduleRequest,
 ) -> ApplyResult<Reply> {
     if let Some(existing) = Schedule::find(tx)? {
+        // A closed schedule is one that was deleted. Its rows stay until the end of its retention.
         if !existing.is_closed() {
             if existing.record.create_request_id == request.request_id {
                 return Ok(create_reply(&existing));

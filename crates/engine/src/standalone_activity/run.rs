@@ -214,6 +214,7 @@ impl ActivityRun {
     /// Writes the run, and its visibility record if that has changed. Each save counts as a state transition.
     pub(super) fn save(mut self, tx: &mut Transaction<'_>) {
         let activity = &self.activity;
+        // The activity is in a task queue, running, waiting for a timer, or paused.
         let can_go_on = activity.task_sequence != 0
             || activity.started_ns != 0
             || activity.timer_ns != 0

@@ -30,7 +30,9 @@ pub(crate) fn start_polled(
 ) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &command.run_id)?;
     match attempts::found_by(&run.activity, command) {
+        // The task is dispatched, and may be started.
         TaskLookup::Offered if run.is_open() => {}
+        // This very poll has started it before.
         TaskLookup::Started => return describe_started(tx, &run),
         TaskLookup::Offered | TaskLookup::Gone => return Err(ACTIVITIES.not_found(tx).into()),
     }
@@ -197,6 +199,7 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> App
         message: "activity task failed without failure details".into(),
         ..Failure::default()
     });
+    // `None` means that the activity is now set up for a retry.
     let final_failure = endings::fail(tx, &run.record, &mut run.activity, failure);
     if let Some(FinalFailure { failure, state }) = final_failure {
         run.record.outcome_is_last_failure = true;
@@ -239,6 +242,7 @@ pub(super) fn time_out(
         restore_options_if_reset(run);
     }
 
+    // `None` means that the activity is now set up for a retry.
     let final_failure = endings::time_out(tx, &run.record, &mut run.activity, lapse);
     let Some(FinalFailure { failure, state }) = final_failure else {
         sometimes!("standalone activity: retried after a time-out");

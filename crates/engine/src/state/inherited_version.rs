@@ -68,6 +68,7 @@ pub(crate) fn continued(
         return;
     };
     let queue = or_default(&next.task_queue).name.clone();
+    // The next run may inherit a version only if workers of that version poll its task queue.
     let may_inherit = |version: &Version| is_inheritable(tx, run, &queue, version);
 
     next.versioning_override = state
@@ -81,7 +82,8 @@ pub(crate) fn continued(
         .cloned();
     match behavior(state) {
         Behavior::Pinned if initial == InitialBehavior::Unspecified => {
-            // By staying on its version, the workflow declines the target that it was notified of.
+            // By staying on its version, the workflow declines the target that it was notified of (`told`). A target
+            // is the version to which its task queue routes new workflows. Otherwise the one declined earlier stays.
             let declined = match version {
                 Some(_) => state.told.as_ref().or(state.declined.as_ref()),
                 None => None,
@@ -159,6 +161,7 @@ pub(crate) fn of_child(
 ) -> OfChild {
     let queue = or_default(&initiated.task_queue).name.clone();
     if let Some(child_override) = &initiated.versioning_override {
+        // If the leader did not know whether that version polls the queue (`None`), it does not count as absent.
         let is_version_absent = named_by(child_override)
             .is_some_and(|version| tx.is_version_in(&queue, version) == Some(false));
         return OfChild {
@@ -172,6 +175,7 @@ pub(crate) fn of_child(
     let Some(state) = &run.record.versioning else {
         return child;
     };
+    // The child may inherit a version only if workers of that version poll its task queue.
     let may_inherit = |version: &Version| is_inheritable(tx, run, &queue, version);
 
     if let Some(parent_override) = &state.versioning_override

@@ -167,6 +167,7 @@ pub(crate) fn begun(started: &StartedAttributes) -> Option<RunVersioning> {
         state.set_behavior(Behavior::Pinned);
         state.version = Some(version.clone());
 
+        // `declined` is a newer version that the previous run was notified of and did not move to.
         let continues_run = !started.continued_execution_run_id.is_empty();
         if continues_run && let Some(declined) = &started.declined_target_version_upgrade {
             state.declined = Some(QueueTarget {

@@ -73,6 +73,7 @@ pub(crate) fn record(
     let mut must_redispatch = false;
     let mut version = None;
     if tx.has(features::WORKFLOW_VERSIONS) {
+        // `said` is the deployment version and the behaviour that the worker has reported.
         must_redispatch = run_version::complete(tx, run, &worker.said);
         version = worker.said.version.as_ref();
     }

@@ -401,6 +401,7 @@ pub(crate) fn start_polled(
         let started = describe_started(tx, &run, polls_sticky_queue);
         return Ok(reply_of(reply::Reply::WorkflowTaskStarted(started)));
     }
+    // The row that was matched is stale if the task has been dispatched again or replaced since.
     if task.task_sequence != command.task_sequence {
         return Err(gone().into());
     }

@@ -441,6 +441,7 @@ pub(crate) fn terminate(
     ));
     run.write(tx, event.with_links(termination.links));
 
+    // A run that a reset supersedes reports no end to its parent, and its parent close policies do not apply.
     let closure = if termination.by_reset {
         RunClosure {
             status: Status::Terminated,

@@ -190,6 +190,7 @@ pub(crate) fn read_any(
         }
 
         let event_type = event.event_type();
+        // Only a migration's copy may be of a closed run, and only its last event may close it.
         let may_close = purpose == Purpose::Copy && id == events.len() as i64;
         past.track_run(workflow_id, event, may_close)?;
         past.has_worked |= is_task_scheduled_or_started(event_type);

@@ -205,6 +205,7 @@ pub(crate) fn signal_with_start(
     let decision = start::resolve(tx, "", &policies)?;
     let is_new_run = !matches!(decision, StartDecision::Use(_));
     let mut run = match decision {
+        // The open run has received this signal before, so the request is a retry.
         StartDecision::Use(run) if run.seen_signal(tx, &request.request_id)? => {
             return Ok(signal_with_start_reply(tx, &run, request, false));
         }

@@ -292,6 +292,8 @@ fn advance(record: &mut NamespaceRecord, next: &MigrationRecord) -> CallResult<(
         )));
     }
 
+    // While `Copying`, the source is unchanged, and from `Fenced` on it is stopped. `Open` lets clients use the
+    // namespace here, and `Finishing` terminates the source's runs.
     let is_allowed = match (last.phase(), next.phase()) {
         (Phase::Unspecified, to) => to == Phase::Copying,
         (Phase::Copying, Phase::Fenced | Phase::Aborted)

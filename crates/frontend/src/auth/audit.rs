@@ -122,6 +122,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let Some(audit) = &self.config.auth.audit else {
             return;
         };
+        // The subject is what the request or its handler says beyond ids, such as the name and the change of a setting.
         let subject = about
             .subject()
             .map(|subject| lock(subject).clone())

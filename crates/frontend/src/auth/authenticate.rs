@@ -301,7 +301,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
-    /// The fast path of [`Self::resolve`], which never waits. `None` on a cache miss.
+    /// The fast path of [`Self::resolve`], which never waits. `None` on a cache miss, and `Some(Ok(None))` for an
+    /// anonymous call.
     ///
     /// A pre-authenticated caller takes precedence over the `authorization` header, and the header
     /// over a client certificate.

@@ -49,6 +49,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         origin: &CallOrigin,
         request: &dyn AnyRequest,
     ) -> CallResult<()> {
+        // An anonymous call has no caller. Authentication has decided already that it may pass.
         if let Some(caller) = &origin.caller {
             // The caller was authenticated when the headers arrived, and the body may have come much later. So only
             // the roles count that its API key still has.
@@ -106,6 +107,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
 
         let has_targets = self.each_target(request, |target| {
+            // `target.given` is the name or id in the request, and `target.name` is empty for an unknown id.
             if caller.allows(needs, target.name) {
                 return Ok(());
             }

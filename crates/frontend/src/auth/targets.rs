@@ -43,6 +43,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
         }
 
+        // The token's seal is its envelope, which names the namespace. A token that is not ours names none.
         let id_in_token = match request.task_token() {
             [] => None,
             token => self.seal().namespace_of_task(token),

@@ -163,7 +163,8 @@ pub(super) fn close_deadline_ns(activity: &ActivityRecord) -> i64 {
     deadline(activity.scheduled_ns, activity.schedule_to_close_ns)
 }
 
-/// The activity's next timeout, and when it is enforced. `None` if none applies.
+/// The activity's next timeout, and when it is enforced. `None` if none applies. `home` is the workflow's run or the
+/// standalone run that has the activity.
 fn next_deadline(
     tx: &Transaction<'_>,
     home: &dyn Home,
@@ -211,8 +212,9 @@ fn next_deadline(
     Some(next)
 }
 
-/// Sets the activity's timer to the end of its backoff, or else to its next timeout. Call it after
-/// any change that can bring these forward.
+/// Sets the activity's timer to the end of its backoff, or else to its next timeout. Call it after any change that can
+/// bring these forward. `home` is the workflow's run or the standalone run that has the activity. A due time of 0 means
+/// no timer.
 pub(crate) fn arm(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut ActivityRecord) {
     let due_ns = if !is_backing_off(home, activity) {
         next_deadline(tx, home, activity).map_or(0, |deadline| deadline.due_ns)

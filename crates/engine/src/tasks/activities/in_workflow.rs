@@ -78,6 +78,7 @@ pub(crate) fn put(tx: &mut Transaction<'_>, run: &Run, activity: &ActivityRecord
         "the first attempt is 1"
     );
     debug_assert!(
+        // A `task_sequence` other than 0 means that the activity has a task row, which offers it to workers.
         holds(|activity| activity.started_ns == 0 || activity.task_sequence == 0),
         "a second worker would get the attempt"
     );
@@ -192,7 +193,9 @@ pub(crate) fn start_polled(
     let mut run = Run::load_open(tx, &command.run_id)?;
     let mut activity = by_event(tx, &run, command.scheduled_event_id)?.ok_or_else(gone)?;
     match attempts::found_by(&activity, command) {
+        // The task is dispatched, and may be started.
         TaskLookup::Offered => {}
+        // This very poll has started it before.
         TaskLookup::Started => {
             let started = describe_started(tx, &run, &activity)?;
             return Ok(reply_of(reply::Reply::ActivityTaskStarted(started)));
@@ -586,6 +589,7 @@ pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> App
 
     let failure = command.failure.clone().unwrap_or_default();
     let failures_before = failure_count::of(&activity);
+    // `None` means that the activity is now set up for a retry.
     let Some(FinalFailure { failure, state }) = endings::fail(tx, &run, &mut activity, failure)
     else {
         store_for_retry(tx, &mut run, activity, failures_before)?;
@@ -683,6 +687,7 @@ fn time_out(
     lapse: Lapse,
 ) -> ApplyResult<bool> {
     let failures_before = failure_count::of(&activity);
+    // `None` means that the activity is now set up for a retry.
     let Some(FinalFailure { failure, state }) = endings::time_out(tx, run, &mut activity, lapse)
     else {
         store_for_retry(tx, run, activity, failures_before)?;

@@ -74,6 +74,7 @@ fn becomes_current(
         return Ok(true);
     }
 
+    // `is_current` says that the run is the current one at the source. An open run is always current.
     let must_be_current = copy.is_current || checked.close.is_none();
     if must_be_current {
         if current.is_open() {
