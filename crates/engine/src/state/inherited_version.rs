@@ -83,7 +83,8 @@ pub(crate) fn continued(
     match behavior(state) {
         Behavior::Pinned if initial == InitialBehavior::Unspecified => {
             // By staying on its version, the workflow declines the target that it was notified of (`told`). A target
-            // is the version to which its task queue routes new workflows. Otherwise the one declined earlier stays.
+            // is the version to which its task queue routes new workflows. If it was notified of none, the target that
+            // it has declined earlier is passed on.
             let declined = match version {
                 Some(_) => state.told.as_ref().or(state.declined.as_ref()),
                 None => None,
