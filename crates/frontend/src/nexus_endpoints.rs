@@ -119,6 +119,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// Lists a page of endpoints, or the one that the request names. A page token is the id of the page's first endpoint.
+    /// `url_view` says whether the caller sees the whole URLs of external endpoints, which may hold secrets.
     pub(crate) async fn list_endpoints(
         &self,
         request: ListNexusEndpointsRequest,

@@ -284,14 +284,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         completed.map_err(handler_error_of)
     }
 
-    /// Checks that a completion comes from the handler that was asked, and returns its sender.
+    /// Checks that a completion comes from the handler that was asked, and returns its sender. `handler` is the one
+    /// that the completion's token names.
     async fn authorize_completion(
         &self,
         handler: &Handler,
         head: &Parts,
     ) -> Result<CallOrigin, server::Refusal> {
-        // Only a handler in this cluster has a namespace in which its sender can be authorized.
-        // Another server may send credentials that are meant for a proxy or for Temporal, so they are not looked at.
+        // Only workers of this cluster that were given no HTTP callback URL need a role. For any other handler the
+        // token is enough. Another server may send credentials that are meant for a proxy or for Temporal, so they are
+        // not looked at.
         let Some(namespace_id) = handler.namespace_to_authorize() else {
             return Ok(CallOrigin::of(&head.extensions));
         };

@@ -196,7 +196,8 @@ impl<R: Runtime, S: Service> Router<R, S> {
         }
     }
 
-    /// Authenticates the caller, and passes the call to its method's handler.
+    /// Authenticates the caller, and passes the call to its method's handler. `budget` is the caller's timeout, if it
+    /// has one, and `size_max` the size limit of the request.
     async fn dispatch(
         &self,
         service: &str,
@@ -246,8 +247,8 @@ impl<R: Runtime, S: Service> Router<R, S> {
                 .await;
         };
 
-        // Starts and signals get a handle to the node that sheds them before their deadline. They may also have to
-        // wait before they are decoded.
+        // Starts and signals get a handle to the node that sheds them before their deadline. While the node is at its
+        // concurrency limit for their namespace, they also wait for a turn before they are decoded.
         let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
             Some(service) => Arc::new(self.frontend.with_service(service)),
             None => self.frontend.clone(),

@@ -190,6 +190,8 @@ impl Client {
     ) -> Result<Response<Bytes>, HttpError> {
         let failed = |error| HttpError::Transport(causes(error));
         let origin = Origin::of(&request.uri().to_string());
+        // `purpose` is `None` for a request whose URL a user has chosen. It must not carry the operator's client
+        // certificate or token.
         let purpose = request.extensions().get::<WithCredentials>().copied();
         let certificate = purpose.and(self.certificate.as_ref());
 

@@ -246,6 +246,8 @@ impl<B: Backend> Handler<B> {
         }
 
         match DOCUMENTS.iter().find(|(known, _)| *known == path) {
+            // Besides the RPCs there are a few documents: the OpenAPI description, the web interface's settings, and
+            // redirects.
             Some((_, Document::Moved(to))) => Ok(moved(to)),
             Some((_, document)) => {
                 require_method(&verb, &Method::GET)?;
@@ -426,7 +428,7 @@ where
     Ok(message)
 }
 
-/// Reads a JSON body within `BODY_TIMEOUT` and the limits.
+/// Reads a JSON body within `BODY_TIMEOUT` and the limits. A body that is `None` counts as empty.
 async fn read_body<T>(
     headers: &HeaderMap,
     body: Option<T>,

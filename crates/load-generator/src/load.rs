@@ -56,6 +56,7 @@ pub(crate) struct Load {
 
 impl Load {
     /// Spawns the clients, in the warmup phase.
+    /// Each one starts a workflow, waits for its result, and then starts the next.
     pub fn start(server: Arc<Server>, options: Arc<Options>) -> Self {
         let (phase, _) = watch::channel(Phase::Warmup);
         let completed = Arc::new(AtomicU64::new(0));
@@ -214,6 +215,7 @@ impl LoadClient {
             // A completed workflow counts only within the measured time; an error or a wrong result always counts.
             let counts = *self.phase.borrow_and_update() == Phase::Measuring;
             match result {
+                // A workflow returns how many activities it ran. Any other result is wrong.
                 Ok(Ok(Some(activities))) if activities == self.options.activities => {
                     if counts {
                         measured.latencies.push(took);

@@ -175,6 +175,7 @@ impl Fetcher {
         let has_proxy = proxy_variables
             .iter()
             .any(|name| std::env::var_os(name).is_some());
+        // With a proxy, a second client that bypasses it is kept as a fallback for requests that fail in transport.
         let direct = if has_proxy {
             Some(Client::new(Options {
                 ignores_proxy: true,

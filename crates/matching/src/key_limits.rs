@@ -41,6 +41,7 @@ impl KeyLimits {
     ) -> Option<Result<Order, Ready>> {
         let mut earliest = None;
         for (order, key) in candidates {
+            // A key without a bucket counts as having a full one, unless the rate is zero.
             let ready = match self.buckets.get(&key) {
                 Some(bucket) => bucket.ready(now),
                 None if self.per_second == 0.0 => Ready::Never,

@@ -119,6 +119,7 @@ impl Matching {
             Event::SetKeyRate { queue, per_second } => {
                 self.set_key_rate(queue, per_second, now, &mut out)
             }
+            // `held` has the fairness key of each permit in use, and replaces the counts. With `None` they stay.
             Event::SetConcurrency { queue, limit, held } => {
                 self.change(queue, now, &mut out, |queue| {
                     queue.set_concurrency(limit, held.as_deref(), now)

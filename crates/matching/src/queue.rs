@@ -401,6 +401,7 @@ impl Queue {
     }
 
     /// Rebuilds the index of each fairness key's first task after a limit has changed, or drops it if keys have no limit.
+    /// Keys can have a rate limit, `key_limits`, and a concurrency limit, in `permits`. A key at the latter is blocked.
     fn rebuild_key_heads(&mut self) {
         let has_key_concurrency = self
             .permits
@@ -495,6 +496,7 @@ impl Queue {
     /// - `Some(Err(_))`: a rate limit holds all tasks back until then.
     /// - `None`: no poller waits for any task that can get a permit of the concurrency limit.
     fn next_match(&self, now: Timestamp) -> Option<Result<Order, Ready>> {
+        // A lane holds the tasks and pollers of one worker version. `first` is the next task if no limit applied.
         let first = self.lanes.next_match()?;
 
         let is_out_of_permits = self

@@ -135,6 +135,7 @@ impl Migration {
     /// Starts an open activity of the source at the target. Repeating this changes nothing, because the
     /// request id is the source's run id.
     async fn copy_activity(&self, id: String) -> Result<()> {
+        // The activity may have ended since it was listed.
         let Some(activity) = self.source.open_activity(&id).await? else {
             return Ok(());
         };
@@ -187,6 +188,7 @@ impl Migration {
             .saturating_sub(self.now_ns())
             .min(nanos(info.start_delay.as_ref()));
 
+        // The copy gets a run id of its own, so only a link to the original tells it from another run with this id.
         let original = (info.links.len() < LINKS_MAX).then(|| self.link_to(&info));
         Some(api::StartActivityExecutionRequest {
             request_id: info.run_id,
@@ -229,8 +231,8 @@ impl Migration {
         }
     }
 
-    /// Terminates the source's standalone activities. Those that clients have started there after the
-    /// cutover are started at the target first.
+    /// Terminates the source's standalone activities. Those that clients have started there after the cutover to the
+    /// target are started at the target first. One that cannot be moved stays, and is reported as a blocker.
     pub(crate) async fn terminate_activities(&self) -> Result<()> {
         let terminate = |activity_id: String| async move {
             let Some(activity) = self.source.open_activity(&activity_id).await? else {

@@ -39,8 +39,8 @@ const ASKS_OTHERS: [EventType; 4] = [
 ];
 
 impl Migration {
-    /// Ends all work at the source, except that of skipped workflows, and passes on to the target what
-    /// has reached only the source.
+    /// Ends all work at the source, except that of the workflows that the user has chosen to skip, and passes on to the
+    /// target what has reached only the source.
     pub(crate) async fn drain_source(&self) -> Result<()> {
         // Skipped workflows stay at the source with their descendants.
         let leaves_work = !lock(&self.record).skipped_roots.is_empty();
@@ -50,6 +50,7 @@ impl Migration {
         }
 
         self.pause_schedules().await?;
+        // This is false if the source still lists open runs after a timeout.
         let has_ended = self.terminate_runs().await?;
         self.terminate_activities().await?;
 
@@ -131,8 +132,9 @@ impl Migration {
         Ok(false)
     }
 
-    /// Compares a closed run of the source with its copy. What a client or worker has caused only at the
-    /// source is delivered to the target if possible, and is a blocker otherwise.
+    /// Compares a closed run of the source with its copy at the target. What a client or worker has caused only at the
+    /// source is delivered to the target if it is a signal or a cancel request. Anything else, or a refusal, is
+    /// reported as a blocker, which keeps the migration's next phase from beginning.
     async fn reconcile(&self, id: WorkflowExecution) -> Result<()> {
         let Some(run) = self
             .source
@@ -230,6 +232,7 @@ impl Migration {
     /// at the target.
     async fn adopt(&self, run: &Run, events: &[Bytes]) -> Result<usize> {
         let id = &run.id.workflow_id;
+        // This is the cutover: since then no client or worker should have used the source.
         let stopped_ns = lock(&self.record).stopped_ns;
         let events_before_cutover = decoded(events)
             .take_while(|event| time_ns(event.event_time.as_ref()) <= stopped_ns)
@@ -353,6 +356,7 @@ impl Migration {
                 COMPARE,
             ),
         }
+        // If only the start was sent, the caller still delivers the signals and cancel requests after the first event.
         Ok(if has_worked { events.len() } else { 1 })
     }
 

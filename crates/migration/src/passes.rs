@@ -181,8 +181,10 @@ impl Migration {
         Ok(sample)
     }
 
-    /// Copies the runs of the stopped source, and lists it again until no new workflow appears.
+    /// Makes the final pass: copies the runs of the source, whose workers and clients are stopped, and lists it again
+    /// until no new workflow appears. Reports a blocker if they still appear after `ROUNDS_MAX` rounds.
     pub(crate) async fn copy_runs_finally(&self) -> Result<()> {
+        // `end_pass` stores this time, so that a later pass need not list the runs that closed long before it.
         let listed_until_ns = self.source_time().await?;
         let started_at = self.host.uptime();
         let pass = Pass::Final(started_at + SETTLE_TIMEOUT.get());

@@ -115,7 +115,8 @@ impl Server {
 }
 
 impl Migration {
-    /// Adds task queues to the sorted list in the record. Those for which it has no room cause a warning.
+    /// Adds task queues to the sorted list in the migration's stored record. Only listed queues are fenced, which
+    /// pauses their activities at the source. Those for which the record has no room cause a warning.
     pub(crate) async fn note_queues(&self, mut names: BTreeSet<String>) -> Result<()> {
         names.retain(|name| {
             !name.is_empty() && lock(&self.record).task_queues.binary_search(name).is_err()

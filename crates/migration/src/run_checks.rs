@@ -141,8 +141,8 @@ pub(crate) fn author(event: &HistoryEvent) -> Option<&str> {
 }
 
 impl Migration {
-    /// Finds an obstacle in the history of an open run. Also records the task queues that the run has used,
-    /// and checks its Nexus endpoints.
+    /// Finds in the history of an open run an obstacle to copying it: a `Busy` one may pass, and for a `Lasting` one
+    /// the operator must act. Also records the task queues that the run has used, and checks its Nexus endpoints.
     pub(crate) async fn check_history(
         &self,
         run: &Run,
@@ -220,8 +220,8 @@ impl Migration {
         Ok(None)
     }
 
-    /// Finds an obstacle in the source's messages between a run and its children. One that is still under
-    /// way would be lost in the copy.
+    /// Finds an obstacle to copying a run in the source's messages between it and its children: a child's result, or
+    /// the parent close policy. One that is still under way would be lost in the copy. A `Busy` obstacle may pass.
     pub(crate) async fn check_relations(&self, run: &Run) -> Result<Option<Obstacle>> {
         // A run is busy while a worker has its workflow task, since new signals are not in the history yet.
         if let Some(obstacle) = of_workflow_task(run) {
@@ -270,8 +270,8 @@ impl Migration {
         Ok(None)
     }
 
-    /// Reports a blocker if a client or worker has used this run after the source was to be stopped. It may
-    /// have changed other runs too since they were read.
+    /// Reports a blocker if a client or worker has used this run after the source was to be stopped. It may have
+    /// changed other runs too since they were read. `copy` is the target's copy of the run, if it has one.
     pub(crate) fn check_late_use(&self, run: &Run, copy: Option<&Run>, events: &[Bytes]) {
         // Only events that the copy lacks count, so that a clock that is ahead blocks once at most.
         let new_events = events

@@ -192,8 +192,9 @@ impl Migration {
         }
     }
 
-    /// Brings the copy of a run up to date, and then those of its relatives that must agree with it. A run
-    /// that cannot be copied becomes a blocker. Returns whether a workflow was new to the target.
+    /// Brings the target's copy of a run up to date, and then those of its relatives that must agree with it, such as
+    /// its parent, children and successor. A run that cannot be copied becomes a blocker, which keeps the migration's
+    /// next phase from beginning. Returns whether a workflow was new to the target.
     pub(crate) async fn copy_run(&self, first: WorkflowExecution, pass: Pass) -> Result<bool> {
         // The runs that are still to be copied, each with the number of its next read.
         let mut stack = vec![(first, 1)];
@@ -259,8 +260,8 @@ impl Migration {
         Ok(has_new_workflow)
     }
 
-    /// Makes one attempt to bring the copy of a run up to date. Adds to `relatives` the runs that must be
-    /// looked at because of it.
+    /// Makes one attempt to bring the target's copy of a run up to date. Adds to `relatives` the runs that must be
+    /// looked at because of it. An empty run id in `requested` means the workflow's current run.
     async fn try_copy(
         &self,
         requested: &WorkflowExecution,
@@ -450,7 +451,9 @@ impl Migration {
         Ok(None)
     }
 
-    /// Adds to `relatives` the runs that the final pass must copy because of this one.
+    /// Adds to `relatives` the runs that the final pass must copy because of this one. `has_closed` says that the run
+    /// is closed and its copy was missing or out of date, and `is_current` that it was read as its workflow's current
+    /// run.
     ///
     /// A close changes the parent and the children. Otherwise they only have to be at the target, which
     /// is checked here because lists lag.

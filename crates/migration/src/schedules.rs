@@ -259,6 +259,7 @@ impl Migration {
         let Some(mut description) = self.source.describe_schedule(&id).await? else {
             return Ok(());
         };
+        // `next_ns` is the time of the next action that the migration's pause recorded, or 0 if there was none.
         let Some(next_ns) = take_pause(&mut description) else {
             return Ok(());
         };

@@ -266,6 +266,8 @@ impl Migration {
             ..
         } in wanted
         {
+            // `clear` removes both limits before the given ones are set. With `allow_unknown`, the queue need not have
+            // workers or tasks at the target yet.
             let set = SetTaskQueueLimitsRequest {
                 namespace: self.target.namespace.clone(),
                 task_queue,

@@ -73,6 +73,7 @@ impl Migration {
     /// # Errors
     /// If a call fails, or the target's namespace is not for this source.
     pub async fn load(host: Arc<dyn Host>, options: Options) -> Result<Self> {
+        // Only the calls to the source are rate-limited, to one per `interval`.
         let interval = Duration::from_nanos(NANOS_PER_SECOND.unsigned_abs()) / options.rate.get();
         let source = Server::new(
             Arc::clone(&host),
@@ -173,8 +174,8 @@ impl Migration {
             .add(Finding::new(kind, id, problem, remedy));
     }
 
-    /// Reports a blocker if the target has refused a request for its content. Any other error, such as
-    /// a timeout, is returned.
+    /// Reports a blocker, which keeps the migration's next phase from beginning, if the target has refused a request
+    /// for its content. Any other error, such as a timeout, is returned.
     pub(crate) fn block_if_refused<T>(
         &self,
         kind: &'static str,

@@ -86,8 +86,8 @@ impl Migration {
         self.estimate_pause(sample).await
     }
 
-    /// Pauses the source's activity queues and schedules, and makes the final pass. The source's workers
-    /// and clients must have been stopped.
+    /// Pauses the source's activity queues and schedules, which fences it, and makes the final pass, which copies what
+    /// earlier passes have left. The source's workers and clients must have been stopped.
     ///
     /// # Errors
     /// If a call fails.

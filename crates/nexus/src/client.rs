@@ -143,7 +143,8 @@ fn not_json(response: &Response<Bytes>) -> Outcome {
     ))
 }
 
-/// The outcome of a 201 response, whose body has the token of an asynchronous operation.
+/// The outcome of a 201 response, whose body has the token of an asynchronous operation. After a malformed response
+/// the call is retried, except that a token that is too long fails the operation.
 fn started(response: &Response<Bytes>) -> Outcome {
     if !header::is_json(response.headers()) {
         return not_json(response);

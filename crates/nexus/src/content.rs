@@ -89,6 +89,7 @@ fn content_headers(payload: &Payload) -> Option<HeaderMap> {
             format!("{JSON}; format=protobuf; message-type=\"{name}\"")
         }
         ("binary/protobuf", Some(name), 2) => format!("{PROTOBUF}; message-type=\"{name}\""),
+        // The payload was read from a body of an unknown content type. Its other metadata are the content headers.
         (UNKNOWN, ..) => {
             for key in payload.metadata.keys() {
                 if key == ENCODING || key.eq_ignore_ascii_case("length") {

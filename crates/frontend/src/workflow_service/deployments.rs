@@ -305,6 +305,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .await?;
 
         let previous = previous_version(request.deployment_name, &changed);
+        // The previous build id is absent if there was no ramp, and empty if the ramp led to unversioned workers.
         let had_ramp = changed.previous_build_id.is_some();
         Ok(SetWorkerDeploymentRampingVersionResponse {
             conflict_token: changed.conflict_token,
@@ -485,7 +486,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// Registers the version of a worker that is about to poll, with its task queue. That is how a version becomes
-    /// known. `older` is what the worker says of its build in the form that came before deployments.
+    /// known. An unversioned worker, or the poll of a sticky queue, is only validated. `older` is what the worker says
+    /// of its build in the form that came before deployments.
     pub(super) async fn register_worker(
         &self,
         namespace: &Namespace,

@@ -51,6 +51,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
 
         let run_id = execution.run_id.clone();
+        // A wait ends before the caller's timeout, `budget`, and before its credentials expire, after `valid_for`.
+        // `skip_unwritten` leaves out the events that are not written to the history yet.
         let query = HistoryQuery {
             execution,
             position: position.clone(),
@@ -94,7 +96,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             (read, _) => (read?, false),
         };
 
-        // Such a client finds the next run of a retry or a cron schedule only in a continue-as-new.
+        // Without `follows_next_run`, a client finds the next run of a retry or a cron schedule only in a
+        // continue-as-new.
         if close_event_only && !call.follows_next_run {
             follow::as_continued(&mut page.history);
         }

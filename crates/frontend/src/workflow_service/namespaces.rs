@@ -97,6 +97,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .into());
         }
 
+        // The namespace's data may set after how long the attempts of a silent worker are retried. 0 means never.
         let record = NamespaceRecord {
             lost_worker_timeout_ns: self.lost_worker_timeout(&request.data)?.unwrap_or_default(),
             id: RunId::from_random(R::random()).to_string(),
@@ -199,7 +200,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<UpdateNamespaceResponse> {
         let request = call.request;
         name_is_set(&request.namespace)?;
-        // This setting of Mainstay's is given as a key in the namespace's data. `None` leaves it as it is.
+        // After this timeout the attempts of a silent worker are retried. It is given as a key in the namespace's data.
+        // `None` leaves it as it is.
         let lost_worker_timeout_ns = match &request.update_info {
             Some(info) => self.lost_worker_timeout(&info.data)?,
             None => None,
@@ -357,6 +359,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 ..record.clone()
             });
             match self.service.put_namespace(record).await {
+                // The error is temporary. With `DiscardPending`, the replicas have yet to confirm that an earlier
+                // command was discarded.
                 Err(Error::Unavailable(_) | Error::DiscardPending) if attempts_left > 0 => {
                     replaced = Some(current);
                     R::sleep(CHANGE_PAUSE.get()).await;

@@ -153,6 +153,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             let running_ns = (R::wall_clock() - scheduled).as_nanos().max(0);
             info.execution_duration = Duration::from_nanos(running_ns as u64).try_into().ok();
         }
+        // An operation is blocked while the circuit breaker of its endpoint is open.
         if is_blocked {
             outbound::show_blocked_standalone(&mut info);
         }
@@ -162,6 +163,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             after_transitions: record.transitions,
             ..Default::default()
         };
+        // A caller that may only read in the namespace must not see credentials.
         if is_read_only {
             redaction::nexus_operation(&mut info);
         }

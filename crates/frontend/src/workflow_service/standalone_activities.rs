@@ -138,6 +138,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             read.after_transitions = token.after_transitions;
         }
 
+        // `blocked_callbacks` has the ids of the callbacks whose circuit breaker is open.
         let ActivityRead {
             record: Some(record),
             blocked_callbacks,
@@ -160,6 +161,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             blocked_callbacks: &blocked_callbacks,
         };
         let mut described = description(record, options).map_err(unreadable)?;
+        // A caller that may only read in the namespace must not see credentials.
         if is_read_only {
             redaction::activity(&mut described);
         }

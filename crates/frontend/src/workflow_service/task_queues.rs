@@ -76,6 +76,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
         };
         let partitions = |kind| -> Vec<TaskQueuePartitionMetadata> {
+            // The owner is the node that matches the queue's tasks. If none is known, this node's address is shown.
             let owner = self.service.queue_owner(&namespace, &name, kind);
             let owner_host_name = owner.unwrap_or_else(|| self.config.address.clone());
             let partition = |part| TaskQueuePartitionMetadata {

@@ -32,6 +32,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// Validates a configuration of time skipping. As by Temporal, even an empty one is refused if the feature is off.
+    /// Its optional fast-forward skips time only up to a target, at which skipping is disabled.
     pub(super) fn check_skipping(
         &self,
         namespace: &NamespaceRecord,
@@ -89,8 +90,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(())
     }
 
-    /// Long-polls for the end of one fast-forward of a workflow's time. If the server shuts down meanwhile, the
-    /// response says that the poll timed out.
+    /// Long-polls for the end of one fast-forward, which skips a workflow's time up to a target and then disables
+    /// skipping. If the server shuts down meanwhile, the response says that the poll timed out.
     pub(super) async fn poll_workflow_execution_time_skipping(
         &self,
         call: Call<PollWorkflowExecutionTimeSkippingRequest>,
@@ -108,6 +109,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             execution,
             fast_forward_id: request.fast_forward_id,
         };
+        // The wait ends before the caller's timeout, `budget`, and before its credentials expire, after `valid_for`.
         let timeout = call
             .budget
             .within(self.config.history_timeout.min(call.valid_for));

@@ -125,6 +125,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             reference.workflow_execution.as_ref(),
         )?);
 
+        // The wait is limited by the caller's timeout, `budget`, and by the time until its credentials expire.
         let wait_limit = self.wait_limit(call.budget, call.valid_for);
         let update_ref = request.update_ref.clone();
         let empty = || PollWorkflowExecutionUpdateResponse {
@@ -160,6 +161,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         .map(|()| start.workflow_id.clone());
         let valid_update = normalise_update_part::<R>(&mut update, valid_start.as_ref().ok());
         let valid_update = valid_update.and_then(|()| self.callbacks_of(&namespace, &mut update));
+        // A part that is valid itself is reported as aborted.
         let part = |refused: Option<Refusal>| refused.map_or(Part::Aborted, Part::Refused);
         if valid_start.is_err() || valid_update.is_err() {
             return Err(Refusal::MultiOperation(vec![
@@ -291,7 +293,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Some(attachment)
     }
 
-    /// Attaches callbacks to an update that was accepted. If this fails, the caller sends the update again, which attaches them once.
+    /// Attaches the completion callbacks in `attachment` to an update. Does nothing unless `response` shows at least
+    /// its acceptance. If this fails, the caller sends the update again, which attaches them once.
     async fn attach(
         &self,
         namespace: &Namespace,

@@ -29,6 +29,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<PollWorkflowTaskQueueResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
+        // The wait ends before the caller's timeout, `budget`, and before its credentials expire, after `valid_for`.
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
         validate::length("Identity", &request.identity)?;
         task_queue::normalise(&mut request.task_queue)?;

@@ -133,7 +133,8 @@ pub(super) fn validate(
         )));
     }
 
-    // A standby waits for the lease that it last saw in the archive, so that one must stay true.
+    // A standby waits for the lease that it last saw in the archive, so that one must stay true. An equal `begun_ns`
+    // means that the request changes the current archive, and does not begin a new one.
     let changes_lease = current.is_some_and(|current| {
         current.begun_ns == wanted.begun_ns
             && current.lease_s != 0

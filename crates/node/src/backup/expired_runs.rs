@@ -236,7 +236,8 @@ impl<R: Runtime> Node<R> {
             }
 
             // The scan begins at the time of `after`, so it may meet timers of the previous page.
-            // A suspended workflow is left out, since its timers must wait.
+            // A timer is left out if this shard does not serve the hash slot of its workflow, as during a split. So is
+            // that of a suspended workflow, whose timers must wait, as while its namespace is held for a migration.
             let is_wanted = after.map(sort_key) < Some(sort_key(&timer))
                 && serving.serves(slot_of_timer(&timer))
                 && suspended.has(&timer.namespace_id, &timer.workflow_id) == Ok(false);
@@ -270,7 +271,8 @@ impl<R: Runtime> Node<R> {
             .timers_from(after.map_or(i64::MIN, |row| row.due_ns), visit)
             .map_err(unreadable)?;
 
-        // A replica that is being replaced lacks rows, and its runs would count as deleted.
+        // A replica that is being replaced lacks rows, and its runs would count as deleted. The epoch identifies one
+        // period of this node's leadership, and is `None` while it does not lead.
         let has_led_throughout =
             epoch_before.is_some() && groups::epoch_as_leader(self, group) == epoch_before;
         if !has_led_throughout || groups::is_quarantined(self, group) {

@@ -96,7 +96,8 @@ struct Overdue {
     schedule_timers: Vec<TimerRow>,
 }
 
-/// Scans the timers that are due in a group that this node leads.
+/// Counts, by kind, the timers that are due in a group that this node leads, and collects those of schedules. `closed`
+/// counts the ones for closed work, such as runs that are past their retention.
 fn overdue_in<R: Runtime>(node: &Node<R>, group: u32) -> Result<Overdue, Error> {
     let shard = node.shard(group)?;
     let serving = node.state().serving(group);
@@ -109,7 +110,7 @@ fn overdue_in<R: Runtime>(node: &Node<R>, group: u32) -> Result<Overdue, Error> 
             return false;
         }
 
-        // A shard may still have rows of slots that it does not serve, because of a split.
+        // Because of a split, a shard may still have rows of hash slots that it does not serve.
         if serving.serves(slot_of_timer(&row)) {
             match row.kind() {
                 Kind::Retention | Kind::Batch | Kind::StandaloneRetention => {
@@ -163,7 +164,8 @@ pub(crate) async fn release<R: Runtime>(
     };
     reads::catch_up(node, METADATA_GROUP).await?;
 
-    // A fence stops the cluster so that a standby can take over.
+    // A fence stops the cluster so that a standby can take over. Its epoch rises with each change, so it is 0 only if
+    // there never was one. Lifting a fence that is open already does nothing.
     let current_fence = node.fence();
     let is_fenced = current_fence.epoch != 0;
     if is_fenced {

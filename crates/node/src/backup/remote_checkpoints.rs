@@ -131,7 +131,8 @@ async fn close<R: Runtime>(checkpoint: Option<Arc<dyn StateView>>) {
     R::disk(move || drop(checkpoint)).await;
 }
 
-/// Reads the next rows of a group from a backup's checkpoint, and renews its lease. At the group's end the answer is empty.
+/// Reads the next rows of a group from the checkpoint that this node keeps for another node's backup, and renews the
+/// lease for which it is kept. At the group's end the answer is empty.
 pub(crate) async fn read<R: Runtime>(
     node: &Node<R>,
     request: &peer::ReadView,

@@ -76,7 +76,8 @@ pub(crate) async fn report<R: Runtime>(node: &Node<R>, backup: BackupRecord) -> 
         .map(|_| ())
 }
 
-/// Takes a restore point, and returns a stream of everything that the cluster held at that point.
+/// Takes a restore point, which is a consistent cut across all groups, and returns a stream of everything that the
+/// cluster held at that point. Writes pause while it is taken.
 pub(crate) async fn back_up<R: Runtime>(node: &Node<R>) -> Result<BackupParts, Error> {
     // The feature level must have backups, and at older levels no split may be under way.
     check(node)?;
@@ -216,7 +217,8 @@ async fn try_checkpoints<R: Runtime>(
     ))
 }
 
-/// Takes a restore point without its rows: only the log position of each group.
+/// Takes a restore point without its rows: only the log position of each group. The positions form a consistent cut,
+/// since they are read behind write barriers, which keep all leaders from proposing.
 pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPoint, Error> {
     // The feature level must have backups, and at older levels no split may be under way.
     check(node)?;
@@ -253,7 +255,8 @@ pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPo
     let groups = barriers.iter().map(group).collect();
     let stood_still_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
 
-    // A standby takes the fence in a point as proof that no change follows. So every group must have had the same one.
+    // A fence stops the cluster for a standby, which takes the fence in a point as proof that no change follows. So
+    // every group must have had the same one.
     let fence = barriers
         .first()
         .and_then(|(_, barrier)| barrier.fence.clone());
@@ -271,7 +274,8 @@ pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPo
 }
 
 /// Takes checkpoints of the whole cluster: a local one for the replicas that catch up with their barriers by `until`,
-/// and remote ones at the leaders of the other groups.
+/// and remote ones at the leaders of the other groups. A barrier keeps a group's leader from proposing, and has the
+/// index that it had applied.
 async fn take_checkpoints<R: Runtime>(
     node: &Node<R>,
     barriers: &[(u32, StandsStill)],

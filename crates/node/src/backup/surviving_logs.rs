@@ -90,6 +90,7 @@ pub(super) fn choose(survivors: &[Survivor], group: u32) -> Result<Choice<'_>, S
     for survivor in survivors {
         candidates.push(Candidate::read(survivor, group)?);
     }
+    // `stand` has the bounds of a survivor's log. One without a last entry is no candidate.
     candidates.retain(|candidate| candidate.stand.last.is_some());
 
     // The best log comes first. Of equal logs, one that has its own rows is preferred.
@@ -98,7 +99,9 @@ pub(super) fn choose(survivors: &[Survivor], group: u32) -> Result<Choice<'_>, S
         (Reverse(end), candidate.unusable.is_some())
     });
 
-    // Take the best log for which there are rows: its own if they are usable, and otherwise another survivor's.
+    // Take the best log for which there are rows: its own if they are usable, and otherwise those of a survivor whose
+    // own log reaches to where this one begins. Rows are unusable if their replica is quarantined, has left the group,
+    // or is in the middle of a snapshot.
     let taken = candidates.iter().find_map(|log| {
         let rows = match log.unusable {
             None => log,

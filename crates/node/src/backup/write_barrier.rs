@@ -91,6 +91,7 @@ impl BarrierCall {
                 continue;
             }
 
+            // The fence, which stops the cluster for a standby, is returned if the group has ever had one.
             let fence = node.shard(self.group)?.fence().map_err(unreadable)?;
             let is_fenced = fence.epoch != 0;
             return Ok(StandsStill {
@@ -148,7 +149,8 @@ fn shutting_down<T>(_: impl Sized) -> Result<T, Error> {
     Err(Error::Unavailable("the server is shutting down".into()))
 }
 
-/// Raises the barriers of all groups concurrently. Returns those that are up, and the first error of the others.
+/// Raises the write barriers of all groups concurrently, so that their leaders propose nothing. Returns those that are
+/// up, and the first error of the others.
 pub(super) async fn raise<R: Runtime>(node: &Node<R>) -> (Barriers<R>, Option<Error>) {
     // Each barrier has a task, its holder, which raises it, reports the outcome, and lifts it when its guard is
     // dropped.
