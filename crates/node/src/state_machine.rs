@@ -46,6 +46,7 @@ impl ShardMachine {
         let Some(Effect::Discarded(discard)) = effects.first() else {
             return;
         };
+        // There is no reason if the entry was not tried here, since the replicas had already agreed to discard it.
         let Some(reason) = &discard.reason else {
             return;
         };

@@ -137,6 +137,7 @@ pub(crate) fn before(call: &str, path: &Path) {
         scheduler::this_thread().unwrap_or_default()
     );
 
+    // `calls_left` counts the calls until the planned crash, and is `None` if none is planned.
     let observed = if disk.calls_left == Some(0) {
         println!("crash before {call}");
         disk.crash()

@@ -196,6 +196,7 @@ fn tear(
         left[..synced.len()].copy_from_slice(synced);
     }
 
+    // If bytes may reach the disk in any order, up to two sectors or pages of the appended part read as zeros.
     let mut holes = 0;
     if writeback == Writeback::AnyOrder && left.len() > synced.len() {
         let unit = if random.below(2) == 0 { SECTOR } else { PAGE };

@@ -211,7 +211,8 @@ impl Updates {
             .unwrap_or_default()
     }
 
-    /// Admits an update to an open run, if the limits allow it. Returns the update that waits under its id from now on.
+    /// Admits an update to an open run, if the limits allow it: it waits in memory for a workflow task that has all of
+    /// the run's present history. Returns the update that waits under its id from now on.
     pub(crate) fn admit(
         &self,
         group: u32,
@@ -249,7 +250,8 @@ impl Updates {
     pub(crate) fn evict_abandoned(&self, namespace_id: Option<&str>) {
         let UpdateIndex { runs, touched, .. } = &mut *lock(&self.tracked);
         let is_abandoned = |waiting: &mut QueuedUpdate| {
-            // Each waiting caller holds a reference. `sent_ns` is 0 while no worker has the update.
+            // Each waiting caller holds a reference. `sent_ns` is 0 while no worker has the update. One that a reset
+            // has reapplied is in the history, and stays.
             let has_no_caller = Arc::strong_count(&waiting.update) == 1;
             waiting.sent_ns == 0 && !waiting.in_history && has_no_caller
         };
@@ -257,6 +259,7 @@ impl Updates {
         for (key, of_run) in runs {
             let (entity, _) = key;
             let is_in_scope = namespace_id.is_none_or(|id| id == entity.namespace_id);
+            // A run is left alone while a completion of its workflow task is being applied.
             if !is_in_scope || of_run.completions_in_flight > 0 {
                 continue;
             }
@@ -440,7 +443,8 @@ impl Updates {
         of_run.is_some_and(|of_run| of_run.waiting.iter().any(waits))
     }
 
-    /// The requests that were sent as messages with the task that started at this time.
+    /// The requests of the updates that were sent as messages with the workflow task that started at this time. Those
+    /// that a reset has reapplied are left out, since they reach the worker through the history.
     pub(crate) fn sent_with(
         &self,
         entity: &EntityKey,
@@ -660,8 +664,9 @@ impl Updates {
         self.touch(entity, run);
     }
 
-    /// Brings a run's updates in line with its rows, and creates the speculative task that the run needs. If the run is closed or
-    /// gone, its updates end with the error `abort`.
+    /// Brings a run's updates in line with its rows, and creates the speculative task that the run needs: a workflow
+    /// task that exists only in the leader's memory, to carry updates. If the run is closed or gone, its updates end
+    /// with the error `abort`.
     ///
     /// `look` is the run as it was just read. The result tells the caller which task to offer or retract, and whether
     /// to wake the callers of aborted updates.
@@ -695,6 +700,7 @@ impl Updates {
             }
         }
 
+        // An update needs a task unless a reset has put it into the history.
         let needs_task = of_run.needs_task();
         // A speculative task no longer fits once the run has another task or a new event, or the task has ended.
         let is_obsolete = |task: &mut WorkflowTaskRecord| {

@@ -50,6 +50,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 
     loop {
         let next_tick = R::Instant::now() + TICK.get();
+        // A flush is wanted before its time once many bytes have been applied.
         let is_wanted = node
             .within(next_tick, node.state().flush_wanted.notified())
             .await

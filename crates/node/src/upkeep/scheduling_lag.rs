@@ -23,7 +23,8 @@ const CHECK_EVERY: Knob<Duration> = Knob::near(
 /// The log is busy with so many syncs between two checks. Batches of proposals must not bring it below that.
 const BUSY_SYNCS: u64 = 8;
 
-/// Probes whenever the lag is needed, and passes the result to the log and to admission control, until the node stops.
+/// Measures the scheduling lag, which is how late a short sleep ends, until the node stops. It probes only while the
+/// log syncs often or workers are behind, and passes the result to the log or to admission control, respectively.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let log = &node.0.opener.log;
     let mut lag = Lag::default();

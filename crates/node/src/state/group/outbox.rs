@@ -164,8 +164,8 @@ impl Channel {
         }
     }
 
-    /// Takes out the messages whose receivers' slots have moved to another shard, and returns each with that slot. They
-    /// are not acknowledged, so the low-water marks stay as they are.
+    /// Takes out the messages whose receivers' hash slots have moved to another shard, and returns each with that slot.
+    /// They are not acknowledged, so the low-water marks, below which all messages are acknowledged, stay as they are.
     fn take_moved(&mut self, has_moved: impl Fn(u16) -> bool) -> Vec<(MessageId, u16)> {
         let mut moved = Vec::new();
         for (&source_slot, slot) in &mut self.slots {
@@ -297,10 +297,11 @@ impl Outbox {
         destinations
     }
 
-    /// The next batch for a group. `None` ends the delivery, and the group no longer counts as busy.
+    /// The next batch of messages for a group. `None` ends the delivery, and the group no longer counts as busy.
     ///
-    /// With `tell_low_water_marks`, marks that the destination does not know yet are worth a batch even without
-    /// messages. The messages stay pending until they are acknowledged.
+    /// A low-water mark tells the destination that all earlier messages of a source slot are acknowledged. With
+    /// `tell_low_water_marks`, marks that it does not know yet are worth a batch even without messages. The messages
+    /// stay pending until they are acknowledged.
     pub(crate) fn next_batch(
         &mut self,
         destination: u32,
@@ -316,6 +317,7 @@ impl Outbox {
             channel.parked.receivers.clear();
         }
 
+        // Nothing is sent until all messages are loaded from the shard's rows, or a mark could pass an older message.
         if !self.is_loaded || !channel.has_work(tell_low_water_marks) {
             if channel.parked.is_empty() {
                 channel.parked.backoff = None;

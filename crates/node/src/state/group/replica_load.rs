@@ -41,7 +41,8 @@ impl NodeState {
             }
             self.load_metadata(shard, now)?;
         } else {
-            // If this shard knows a newer fence than the metadata here does, the node waits for the metadata.
+            // A fence stops the cluster for a standby. If this shard knows a newer one than the metadata here does, the
+            // node waits for the metadata.
             self.holds.learn_epoch_in_shard(shard.fence()?.epoch);
         }
 

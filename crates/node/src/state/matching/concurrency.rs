@@ -55,6 +55,9 @@ impl Inner {
 
 impl Dispatch {
     /// Replaces all concurrency limits and pauses of a namespace. `limits` is keyed by the name of the queue.
+    ///
+    /// Each limited or paused queue has a ledger, which under a limit counts the running tasks by their permits. The
+    /// ledger's tenure identifies the background task that keeps this count.
     pub(crate) fn set_limits(
         &self,
         namespace_id: &str,

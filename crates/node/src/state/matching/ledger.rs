@@ -257,8 +257,11 @@ impl Ledger {
         groups.into_iter().map(question_for).collect()
     }
 
-    /// Takes a shard's answer, and returns the fairness keys of the permits that are free now. None if the session is over: another one has
-    /// begun, or the shard was split.
+    /// Takes a shard's answer to the question which permits it still holds, and returns the fairness keys of the
+    /// permits that are free now. A permit lets one task of a limited queue run.
+    ///
+    /// `None` if the session, a time in which one owner counts without a break, is over: another one has begun, or the
+    /// shard was split.
     pub(crate) fn reconciled(
         &mut self,
         question: &Reconciliation,
@@ -267,6 +270,7 @@ impl Ledger {
         let is_this_session = answer
             .lowest
             .is_some_and(|lowest| is_same_session(&lowest, &question.lowest));
+        // The handoffs are the ranges of slots that the shard has given to other shards in splits.
         let was_split = self.handoffs.get(&question.group) != Some(&handoffs(answer));
         if !is_this_session || was_split {
             return None;

@@ -119,8 +119,8 @@ impl Dispatch {
         }
     }
 
-    /// Lets a poll of another node's queue wait on this node. None if it must go to the owner now; the wait fails if it must go
-    /// there later.
+    /// Lets a poll of another node's queue wait on this node, so that it can get a task of this node's shards directly.
+    /// `None` if it must go to the owner now; the wait fails if it must go there later.
     pub(crate) fn poll_locally(
         &self,
         queue: &QueueKey,
@@ -195,7 +195,8 @@ impl Dispatch {
         }
     }
 
-    /// Gives a task to the poll that has waited longest on this node. Returns false if the task must go to the owner.
+    /// Gives a task of another node's queue to the poll that has waited longest on this node. That is allowed only
+    /// during a lease from the queue's owner. Returns false if the task must go to the owner.
     pub(super) fn match_locally(
         &self,
         inner: &mut Inner,

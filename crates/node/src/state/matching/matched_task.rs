@@ -36,6 +36,7 @@ pub(crate) enum MatchedTask {
 
 impl MatchedTask {
     /// This task as the matching engine sees it. The caller still has to set its version and its effective priority.
+    /// `weights` are the queue's configured fairness weights, if it has any.
     pub(super) fn task(
         &self,
         id: TaskId,

@@ -333,6 +333,7 @@ impl Dispatch {
             inner.late.came(group, row.sequence, now);
         }
 
+        // A row that is offered again no longer counts as matched with a poll on this node.
         inner.local.matched.remove(&(group, row.sequence));
         if !try_match(&mut inner, &queue, &row) {
             self.offer_locked(&mut inner, MatchedTask::Row { group, row }, queue, now);
@@ -435,6 +436,7 @@ impl Dispatch {
         sticky: bool,
         now: Timestamp,
     ) {
+        // This keeps the task aside if its shard has no quorum.
         if inner.withheld.withhold(&matched, &queue) {
             return;
         }

@@ -100,6 +100,7 @@ pub(crate) fn target(
     task: OfTask<'_>,
 ) -> (Option<Version>, i64) {
     let routing = known.routing(namespace_id, task.task_queue, queue_type);
+    // With `ramps`, the task goes to the ramping version whatever its percentage. Otherwise the workflow id decides.
     let follows_ramp = task.versioning.is_some_and(|versioning| versioning.ramps);
     let (routed_version, revision) = match &routing.ramping {
         Some(ramp) if follows_ramp => (ramp.to.as_ref(), ramp.revision),

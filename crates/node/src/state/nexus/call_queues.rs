@@ -217,8 +217,9 @@ impl CallQueues {
             == Some(&call.ticket)
     }
 
-    /// Takes the calls that may start now, and returns them with the time until a breaker lets another one through. The caller must
-    /// pass each to [`Self::ended`].
+    /// Takes the outbound calls that their destinations' concurrency limits and circuit breakers let start now. Also
+    /// returns the time until a breaker lets another one through, or [`IDLE_FOR`] if none is due. The caller must pass
+    /// each call to [`Self::ended`].
     pub(crate) fn take(&self, now: Timestamp) -> (Vec<QueuedCall>, Duration) {
         let Inner {
             queues, due, swept, ..

@@ -63,6 +63,7 @@ fn verify_backup(flags: &Verify, key: Option<&Key>) -> Result<(), BackupError> {
         directory.display(),
         describe(&manifest)
     ));
+    // A sealed backup is encrypted.
     if manifest.sealed.is_some() && key.is_none() {
         say("only its checksums were verified; with --key-file it is decrypted as well");
     }

@@ -110,8 +110,9 @@ fn archive_problem(status: &GetClusterStatusResponse) -> Option<&str> {
     }
 }
 
-/// Waits until the fence is lifted (`Open`), a standby is promoted (`Superseded`), or the archiver reports that it has
-/// archived this fence. `drain` extends the wait, and `advice` ends the message if it takes too long.
+/// Waits until the cluster's fence, which stops it for a switchover, is lifted (`Open`), a standby is promoted
+/// (`Superseded`), or the archiver reports a restore point that was taken behind this fence. `drain` extends the wait,
+/// and `advice` ends the message if it takes too long.
 async fn await_settled(
     target: &Target,
     drain: Duration,
@@ -138,7 +139,8 @@ async fn await_settled(
     }
 }
 
-/// Lifts a fence, unless a standby was promoted and the flags do not name it.
+/// Lifts a fence, which has stopped the cluster for a switchover. If a standby was promoted, which makes the fence
+/// `Superseded`, that is refused unless `--beside` names the promoted cluster.
 pub async fn lift(
     target: &Target,
     fence: &FenceRecord,

@@ -151,6 +151,7 @@ fn describe(response: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> St
     text += &format!(
         "  {schedules} schedules have missed actions\n  {closed} closed runs are past their retention, and are deleted\n"
     );
+    // Unless the old cluster was fenced at the restore point, keys that were revoked after it work again.
     if !restored.is_lossless {
         text += &format!("  {REVOKED_KEYS}\n");
     }

@@ -23,8 +23,11 @@ pub struct SplitBrainFlags {
 }
 
 impl SplitBrainFlags {
-    /// Fails if the archive shows a conflicting cluster that `--beside` does not name. Otherwise, if `records_release` is
-    /// set, records in the archive that the cluster `cluster_id` is released.
+    /// Guards the release of the restored cluster `cluster_id`, after which it begins to work. Fails if the archive
+    /// shows another cluster that may serve the same workflows, and that `--beside` does not name. Otherwise, if
+    /// `records_release` is set, records the release in the archive.
+    ///
+    /// Nothing is checked or recorded with `--without-archive`, or if the cluster was not restored from an archive.
     pub async fn check(
         &self,
         cluster_id: &str,

@@ -73,7 +73,7 @@ async fn follow(
     Ok(latest)
 }
 
-/// Describes the progress of a split in one line.
+/// Describes in one line the progress of a split, which moves a range of hash slots to a new shard, the target.
 pub fn progress(split: &SplitRecord) -> String {
     let SplitRecord {
         source,

@@ -156,6 +156,8 @@ pub fn shards(status: &GetClusterStatusResponse) -> String {
         text += &shard_row(status, number, &replicas);
     }
 
+    // A shard is placed when its group has exactly the members that are assigned to it. `next_move` is what the
+    // balancer is about to decide.
     for moving in status.replicas.iter().filter(|replicas| !replicas.placed) {
         text += &format!("shard {} moves: {}\n", moving.group, moving.reason);
     }

@@ -474,6 +474,7 @@ fn report_damaged_workflows(
 
 /// Reports the problems that a group's audit has listed, each with its remedy, and counts those beyond the list.
 fn report_problems(group: u32, audit: &Audit, advice: &Advice, findings: &mut Findings) {
+    // `advice.node` is `None` for a single node, which has no other replica from which to get a shard.
     for (about, text) in &audit.problems {
         let (severity, next) = match about {
             About::Lists if advice.node.is_none() => (

@@ -18,7 +18,8 @@ const EXAMPLE_FILE: &str = "lost.jsonl";
 const TOO_LATE: &str =
     "it is too late to repair these remarks: see whether the results of their workflows are right";
 
-/// Searches `shards` for lost messages, and writes them to `file` if one is given.
+/// Searches `shards` for lost messages between workflows, such as the result of a child that never reached its parent.
+/// They are added to `findings`, and written to `file` if one is given.
 pub fn check(
     directory: &OfflineDirectory,
     rows: &Rows,
@@ -38,6 +39,7 @@ pub fn check(
         worst_unprinted: None,
     };
 
+    // Only on a single node can no replica lag behind another. In a cluster some cases may stay undecided.
     let replicas = LocalReplicas {
         shards,
         placement: &rows.placement,

@@ -25,6 +25,7 @@ pub fn check(status: &GetClusterStatusResponse, findings: &mut Findings) {
         ),
     );
 
+    // `holds_level` says that an operator keeps the feature level from rising, so that a downgrade stays possible.
     let has_forgotten_hold =
         |node: &&NodeStatus| node.holds_level && node.release_ran_s > HOLD_DAYS_MAX * DAY_S;
     if let Some(node) = status.nodes.iter().find(has_forgotten_hold) {

@@ -9,6 +9,7 @@ const ABOUT: &str = "settings";
 
 /// Reports errors and warnings in the server's settings, if those are known.
 pub fn check(subject: &Subject, findings: &mut Findings) {
+    // `start` is what the server's start command says, or why that cannot be read. It is `None` if none is known.
     let inspection = match &subject.start {
         None => return,
         Some(Err(error)) => return findings.remark(ABOUT, error),

@@ -109,7 +109,8 @@ pub fn run(flags: &Promote) -> Result<(), StandbyCommandError> {
     Ok(())
 }
 
-/// Describes what is lost, and whether the old primary may still work.
+/// Describes what the promotion of a standby has lost, and whether the old primary may still work. A fenced primary
+/// starts no new work. One with a lease stops by itself when it has not found its archive open for that long.
 fn fate_of_primary(promotion: &Promotion) -> String {
     const LOST: &str = "what the old primary acknowledged after that is lost";
 

@@ -51,6 +51,7 @@ pub fn lines(workflow_type: &str, faults: &[&(Fault, Site)]) -> Vec<(&'static st
         _ => ("takes part in a race", "depends on timing"),
     };
 
+    // This line of the project's file would spare the activity or workflow type from faults.
     let exception = line("spare", subject, &format!("the test {test_cause}"));
     vec![
         (

@@ -291,7 +291,8 @@ impl Runner {
         Ok(false)
     }
 
-    /// Reports a failure, unless one of the same workflow type is already reported.
+    /// Reports a failure, unless one of the same workflow type is already reported. `finding` is what went wrong with a
+    /// workflow, or `None` if only the test command has failed; that counts under the empty type.
     async fn report_once(
         &mut self,
         name: &str,
@@ -359,8 +360,8 @@ impl Runner {
         ));
     }
 
-    /// Shrinks the faults of a failure, and writes its report. Returns false if the same faults passed when they were
-    /// tried again.
+    /// Shrinks the faults of a failure to the fewest that still show it, and writes its report. `finding` is `None` if
+    /// only the test command has failed. Returns false if the same faults passed when they were tried again.
     async fn report(
         &mut self,
         name: &str,

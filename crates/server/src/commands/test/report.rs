@@ -112,7 +112,8 @@ impl<'a> Report<'a> {
             .filter(|_| self.faults.iter().all(|fault| fault.workflow == *name))
     }
 
-    /// Returns the lines that explain the failure: the failed test, the faults, and the likely cause.
+    /// Returns the lines that explain the failure: the failed test, the injected faults, and the likely cause. No cause
+    /// is guessed if the search for the fewest faults that repeat the failure has run out of time.
     fn diagnosis(&self, flags: &TestFlags) -> Vec<Line> {
         let mut lines = Vec::new();
         if let Some(test) = &self.run.failed_test {

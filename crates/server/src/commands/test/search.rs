@@ -56,7 +56,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Shrinks the faults, and returns the result with how reliably it fails.
+    /// Shrinks the faults to the fewest that still show the failure, and returns those with how reliably they fail.
     ///
     /// Some places for faults exist only in some runs, so a shrunk set may miss now and then. In that case the remaining
     /// faults are shrunk too, and the more reliable set wins.
@@ -164,6 +164,7 @@ impl<'a> Search<'a> {
         )
         .await?;
 
+        // `wanted` is the finding about a workflow that is to be reproduced, or `None` if only the command has failed.
         let is_wanted = |finding: &Finding| {
             self.wanted.is_some_and(|wanted| {
                 finding.symptom == wanted.symptom && finding.workflow == wanted.workflow

@@ -84,7 +84,8 @@ impl Sources {
         }
     }
 
-    /// Notes what one source file says.
+    /// Notes of one source file whether it is a test, which server versions it asks an SDK to download, and whether it
+    /// uses an in-process test environment, which no injected fault reaches.
     fn add(&mut self, file: &Path, text: &str) {
         let is_test = ["test", "spec"]
             .iter()
