@@ -84,6 +84,7 @@ async fn authenticate(
         }
     };
 
+    // `auth` is `None` if the server requires no authentication.
     let needs_login = user.is_none() && ui.api.auth().is_some();
     if needs_login && !login::is_public(ui, parts.uri.path()) {
         audit_denial(ui, &parts, None, "not logged in, or the session has ended");

@@ -86,6 +86,8 @@ impl Shell<'_> {
         let has_credentials =
             ui.config.codec_includes_credentials && context.codec == ui.config.codec_endpoint;
 
+        // A cluster is held from a restore until an operator releases it. It is fenced, and takes no changes, before
+        // its standby takes over. `data-events` is the URL of the page's live updates, if it has any.
         let page = html! {
             (DOCTYPE)
             html lang="en" data-theme=[Some(context.theme).filter(|theme| !theme.is_empty())] data-base=(base)

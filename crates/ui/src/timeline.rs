@@ -399,6 +399,7 @@ fn apply_pending(rows: &mut BTreeMap<i64, Row>, activity: &PendingActivityInfo) 
         && let Some(at) = time(&activity.last_started_time)
         && at >= row.spans[0].from
     {
+        // With `false`, the span that ends here is no failure.
         next_phase(row, at, false, Some(Phase::Worker));
     }
 }

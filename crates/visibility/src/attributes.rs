@@ -147,9 +147,10 @@ pub fn kind_name(kind: Kind) -> &'static str {
     }
 }
 
-/// Resolves an attribute name for workflows: columns first, then the namespace's custom attributes, then the predefined ones.
-/// The prefix `Temporal` of a search attribute may be left out.
+/// Resolves an attribute name for workflows: built-in columns first, then the namespace's custom attributes, then the
+/// predefined ones. The prefix `Temporal` of a search attribute may be left out. `None` if the name is unknown.
 pub fn resolve(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute> {
+    // `value_prefix` is put before each value that a filter compares with the attribute. Only `ScheduleId` has one.
     let attribute = |place, kind, value_prefix| {
         Some(Attribute {
             alias: alias.to_string(),

@@ -209,7 +209,8 @@ impl<'a> Converter<'a> {
         let attribute = self.attribute(left)?;
         let asks_prefix = operator.ends_with("starts_with");
 
-        // A prefix that is no text is refused by `starts_with`, which has its own message for it.
+        // `self.checks_types` says that a value must have its attribute's type. That check is skipped for the prefix of
+        // a `starts_with` on a Keyword, since the function `starts_with` has its own message for one that is no text.
         let is_refused_below =
             asks_prefix && attribute.kind == Kind::Keyword && attribute.value_prefix.is_empty();
         let checks_types = self.checks_types && !is_refused_below;
@@ -552,6 +553,7 @@ fn typed(value: Literal, attribute: &Attribute) -> ConvertResult<Literal> {
                 ))
             })
         }
+        // `value_prefix` is empty, except for ids that are stored with the prefix of their kind, such as a schedule's.
         Literal::Text(text) => Ok(Literal::Text(format!("{}{text}", attribute.value_prefix))),
         other if attribute.value_prefix.is_empty() => Ok(other),
         other => Ok(Literal::Text(format!(

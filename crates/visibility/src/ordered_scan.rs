@@ -109,7 +109,10 @@ impl OrderedScan {
         Some(scan)
     }
 
-    /// Narrows the bounds to values that satisfy a condition.
+    /// Narrows the scan to the values that can satisfy a condition on its attribute. Other conditions are ignored.
+    ///
+    /// `bounds` are index keys (postings): the scan goes from the first up to those that begin with the second.
+    /// `has_rest` says that it also reads the rows without a value.
     fn bound(&mut self, condition: &Condition) {
         if let Condition::And(parts) = condition {
             for part in parts {

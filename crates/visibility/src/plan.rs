@@ -164,6 +164,8 @@ impl Plan {
             None => Self::scan(None),
         };
 
+        // There is no estimate if no index lookup serves the filter. `walk` is the scan of an index in the requested
+        // order.
         let is_small = plan
             .estimate
             .is_some_and(|estimate| !estimate.reached_limit);
@@ -345,7 +347,7 @@ fn ends<T: Copy>(comparison: Comparison, value: T) -> Option<(Option<T>, Option<
 }
 
 /// Returns the candidates of a filter, which are the index lookups that could serve it. A lookup by status alone is
-/// added where that can help.
+/// added where that can help. `openness` says whether the filter admits only open or only closed runs.
 fn candidates_with_status(condition: &Condition, openness: Option<Openness>) -> Vec<Candidate> {
     let statuses = fixed_columns::statuses(condition);
     let mut candidates = candidates(condition, statuses.as_deref());
@@ -353,7 +355,8 @@ fn candidates_with_status(condition: &Condition, openness: Option<Openness>) -> 
         return candidates;
     };
 
-    // The postings of types name the status as well, so a candidate by status alone could only bring more rows.
+    // A posting is an index key. Those of workflow types include the status, so beside a candidate that uses them, one
+    // by status alone could only bring more rows.
     let has_narrower = candidates.iter().any(|candidate| candidate.has_status);
     // Running workflows have no postings of their status.
     let has_running = statuses.contains(&(Status::Running as i32));
@@ -574,7 +577,8 @@ fn begins(prefix: Vec<u8>) -> Range {
     Range::Postings(prefix.clone(), prefix)
 }
 
-/// The range of postings of a numeric or time search attribute between two values. A missing end is unbounded.
+/// The range of postings (index keys) of a numeric or time search attribute between two values. A missing end is
+/// unbounded. `None` for a built-in column, or if a value does not fit the attribute's type.
 fn between(attribute: &Attribute, from: Option<&Literal>, to: Option<&Literal>) -> Option<Range> {
     let Place::Attribute(name) = &attribute.place else {
         return None;

@@ -63,6 +63,8 @@ pub fn of(run: &Observation, mask: Mask, unreplayed: &BTreeSet<String>) -> Profi
         }
     }
 
+    // `unsignalled` names the workflows that got no signal, `retried` the activity types that needed more than one
+    // attempt, and `histories` the files that `restart` replays. `mocks` is not known from the run.
     Profile {
         mask,
         unsignalled,

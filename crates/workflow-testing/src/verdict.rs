@@ -323,14 +323,19 @@ impl Baseline {
         findings
     }
 
-    /// The gravest symptom of one workflow in a run with faults, with its description: a failed workflow task, or else
-    /// an outcome that differs from that of the calm runs, those without faults. `None` if nothing is wrong.
+    /// The gravest symptom of one workflow in `run`, a run of the tests with faults, with its description: a failed
+    /// workflow task, or else an outcome that differs from that of the calm runs, those without faults. `key` is the
+    /// workflow's name and the number of earlier servers that had that name.
+    ///
+    /// `None` if nothing is wrong, or if the outcomes cannot be compared: the calm runs have no agreed outcome for the
+    /// workflow, it got other calls than in them, or the run had the fault `fail`.
     fn symptom(
         &self,
         run: &Observation,
         key: &(String, usize),
         workflow: &Workflow,
     ) -> Option<(Symptom, String)> {
+        // The flag says whether the task failed for non-determinism.
         match &workflow.failure {
             Some((message, true)) => {
                 return Some((

@@ -165,6 +165,7 @@ pub async fn confirm(
     let described = describe(&ui, &namespace, &name).await?;
     let info = described.worker_deployment_info.unwrap_or_default();
     let routing = info.routing_config.unwrap_or_default();
+    // `from` is the build id of the current version. It is empty if unversioned workers get the new workflows.
     let from = build(routing.current_deployment_version.as_ref()).to_owned();
 
     // The page tells how many running workflows would follow the change, and how many would stay.

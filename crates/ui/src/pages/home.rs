@@ -16,6 +16,7 @@ const DEFAULT_NAMESPACE: &str = "default";
 /// Redirects to a list of workflows, or to the list of namespaces if the user may see none.
 pub async fn home(State(ui): State<Arc<Ui>>, context: RequestContext) -> Redirect {
     let base = &ui.config.public_path;
+    // `missing_role` is `None` if the user has the role that the method needs, or if no user is logged in.
     let may_see = |namespace: &str| {
         context
             .missing_role("ListWorkflowExecutions", namespace)

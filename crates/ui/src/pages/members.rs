@@ -128,6 +128,7 @@ pub async fn confirm(
 
     let leads = node.groups.iter().filter(|group| group.leads).count();
     let map_url = format!("{}/cluster", ui.config.public_path);
+    // The empty namespace stands for the whole cluster.
     let missing_role = context.missing_role("ChangeMember", "");
     let body = html! {
         section.panel.narrow {

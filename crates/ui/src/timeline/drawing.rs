@@ -98,6 +98,7 @@ impl Timeline {
             params,
             place,
         };
+        // A fold is a long idle period that is drawn narrower than it was. The parameter `idle` turns that off.
         let has_idle_time = !drawing.scale.folds.is_empty();
         let is_folded = params.idle.is_empty();
         if !is_folded {

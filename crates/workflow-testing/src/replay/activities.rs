@@ -125,7 +125,8 @@ impl Registry {
     /// Whether the queue's worker has an activity, or `None` while its answer is awaited. The first call lets a poll
     /// have the probe: a task of an unknown type, which the worker refuses with a list of its activities.
     ///
-    /// Only with `asks_any_sdk` is an SDK probed in which that could run a dynamic activity.
+    /// Only with `asks_any_sdk` is an SDK probed in which that could run a dynamic activity. Otherwise such a worker is
+    /// `Unasked`. One that polls no activities of the queue, or does not answer in time, is `Unpolled`.
     fn look_up(
         &self,
         task_queue: &str,

@@ -21,6 +21,7 @@ impl StandIn {
         let mut failing = tasks.len();
         while passed < failing {
             let middle = passed.midpoint(failing);
+            // The query replays the history up to this task, and returns a message if that fails.
             match self.replay_by_query(run, tasks[middle]).await? {
                 Some(_) => failing = middle,
                 None => passed = middle + 1,
@@ -35,6 +36,8 @@ impl StandIn {
         };
         let failing = failing.min(tasks.len().saturating_sub(1));
 
+        // A task's `last` is the id of the last event that it wrote. Ids begin at 1, so as an index it is the next
+        // event.
         let from = failing
             .checked_sub(1)
             .map_or(0, |previous| tasks[previous].last);

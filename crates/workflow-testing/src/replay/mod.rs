@@ -129,6 +129,7 @@ impl StandIn {
             return Ok(Verdict::NotBegun);
         };
 
+        // A run that is pinned to another version than this worker's would never be given to it.
         if let Some(pinned) = run.pinned()
             && let Some((deployment, build_id)) = self.version_of(run.task_queue())
             && pinned != (&deployment, &build_id)
@@ -145,7 +146,8 @@ impl StandIn {
             return Ok(Verdict::Fails(message));
         }
 
-        // The history is covered once the probes have compared all of its commands.
+        // The history is covered once the probes have compared all of its commands. A task's field `completed` is the
+        // id of its WorkflowTaskCompleted event, and its field `last` that of the last event that it wrote.
         let mut is_covered = waiting.is_some_and(|task| task.last == last.last);
         let mut verdict = Verdict::Replays;
         // Second, have the task that closed the run executed once more, and compare its commands with the history.
@@ -340,6 +342,7 @@ fn took_other_branch(
 /// Compares the commands of a run's last task with the events that it had written. If their types fit and the run
 /// completed, the results are compared too, unless the recorded one is neither JSON nor null, as when it is encrypted.
 fn compare(history: &History, task: CompletedTask, commands: &[Command]) -> Verdict {
+    // These are the events after the task's WorkflowTaskCompleted event, up to the last one that it wrote.
     let recorded: Vec<EventType> = (task.completed + 1..=task.last)
         .map(|id| history.kind(id))
         .filter(|kind| *kind != EventType::WorkflowExecutionUpdateCompleted)

@@ -89,6 +89,8 @@ pub(super) fn last_waiting(history: &History, tasks: &[CompletedTask]) -> Option
 /// Builds a workflow task that follows the task `after`, with no new events and no time passed. Code that fits the
 /// history answers it with no command.
 pub(super) fn idle_task(run: &Run, after: CompletedTask) -> Task {
+    // `started`, `completed` and `last` are event ids: of the task's start, of its completion, and of the last event
+    // that it wrote. So `last` equals `completed` if it had no commands.
     let mut idle = task(run, after.last, after.started);
 
     // SDKs on Temporal's Rust core merge a task without commands with one that follows at once, as after a heartbeat of

@@ -73,6 +73,7 @@ impl<R: Runtime> Restart<R> {
         );
 
         loop {
+            // `released` has the held tasks whose replay is over, and `replaying` counts the replays in progress.
             match self.with_queue(&key, |queue| (queue.released.pop(), queue.replaying)) {
                 (Some(task), _) => return Ok(task),
                 (None, 0) => break,
@@ -86,6 +87,7 @@ impl<R: Runtime> Restart<R> {
         }
 
         let task = next.forward(call).await?;
+        // The task is passed on unless it is a workflow's first one, and the fault `restart` strikes it.
         let Some((workflow, run)) = self.earlier_run(&task, &key.1) else {
             return Ok(task);
         };

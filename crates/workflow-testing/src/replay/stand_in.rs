@@ -203,6 +203,7 @@ impl StandIn {
                 sleep(next.poll_timeout(POLL_TIMEOUT_MAX)).await;
                 return Ok(Bytes::new());
             }
+            // `history` is `None` if the request concerns no probe.
             "GetWorkflowExecutionHistory" => match self.history(&call.request()?) {
                 Some(history) => {
                     let response = GetWorkflowExecutionHistoryResponse {

@@ -126,6 +126,9 @@ fn check_completions(promises: &Promises, run: &Run) {
 ///
 /// It is in no more runs than it had tries: without a request id a later try may find a later run. Copies that a reset
 /// has made do not count, and neither do tries that were discarded because their entry failed in apply.
+///
+/// `promises` has what the server acknowledged, and `entries` the calls of clients. `level` is the feature
+/// level at which the cluster began.
 fn check_signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
     let mut tries: BTreeMap<&str, usize> = BTreeMap::new();
     let mut sent_at_level_1 = BTreeSet::new();

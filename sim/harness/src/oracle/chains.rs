@@ -18,6 +18,7 @@ use crate::violation::{Invariant, ensure};
 /// # Panics
 /// If it does not follow as the policy or schedule says.
 pub fn check(ledger: &Ledger, runs: &[Run]) {
+    // These are the workflows that updates were sent to. `run.reset` is set for a run that a reset has made.
     let updated = ledger.promises().updated.clone();
     let by_id = Run::by_id(runs);
 

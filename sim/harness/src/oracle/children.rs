@@ -137,6 +137,8 @@ pub fn check_recovered(runs: &[Run], remembered: &Remembered) {
             else {
                 continue;
             };
+            // `remembered` is what the surviving replicas knew before any repair, such as the ends that parents had
+            // heard.
             let has_ended =
                 recorded.end.is_some() || remembered.ended.contains(&recorded.workflow_id);
             let is_over = has_ended || recorded.policy != ParentClosePolicy::Abandon;

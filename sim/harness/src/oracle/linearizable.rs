@@ -370,7 +370,9 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Returns the states that an operation may lead to, if it changes something.
+    /// Returns the states that an operation may lead to, if it changes something. A state is the workflow id's current
+    /// run, and whether that is open. An operation's `label` is shared by its tries, and a run's `starter` is the label
+    /// of the start that began it.
     fn changes(&self, state: State, entry: &Entry) -> Vec<State> {
         match (&entry.call, &entry.outcome) {
             (
@@ -407,8 +409,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Returns the states in which a new run has begun: the one in the answer, or without an answer any that satisfies
-    /// `begun`.
+    /// Returns the states in which a new run has begun and is current: the run in the answer, or without an answer any
+    /// run. Either way it must satisfy `begun`, which gets its index and says whether this operation began it.
     fn becomes(
         &self,
         state: State,

@@ -103,6 +103,7 @@ pub async fn check(nodes: &[SimNode], groups: u32, has_chaos: bool) {
                 .iter()
                 .find(|node| node.name == *name)
                 .expect("it was audited");
+            // A group counts only at the nodes to which a replica of it is assigned.
             let is_held = |group: &u32| {
                 replicas_agree::holders(*group, &up)
                     .iter()

@@ -33,6 +33,8 @@ pub fn timers(ledger: &Ledger, execution: &WorkflowExecution, events: &[HistoryE
             continue;
         };
 
+        // `due` is the true time before which the timer must not fire. `clock_behind` is how much earlier it may fire
+        // if it was set by the earlier of two clocks that disagree.
         let early = due.saturating_sub(trace::now() + promises.tolerance);
         // Two nodes cannot tell which clock is right, and the time jumps ahead when the third returns.
         let is_excused = early <= promises.clock_behind

@@ -71,6 +71,7 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
         .1;
         pick(&mut prng, keys.clone())
     };
+    // `NEEDED` are the kinds of rows without which a workflow hangs, or is shown wrongly.
     if let Some(key) = draw_row(&|kind| NEEDED.contains(&kind)) {
         check_loss(group, &copy, key)?;
     }
@@ -509,6 +510,7 @@ fn check_removal(
         shard.drop_entity(&entity)?;
     }
 
+    // A fence stops a cluster's changes before its standby takes over. The refusal must then have changed nothing.
     if refusal
         .as_ref()
         .is_some_and(|refusal| refusal.to_string().contains("this cluster is fenced"))

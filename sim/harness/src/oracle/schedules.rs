@@ -28,8 +28,11 @@ pub fn check(ledger: &Ledger, runs: &[Run], apart: Duration) {
     }
 }
 
-/// As [`check`], after the loss of a majority. A schedule may have forgotten some actions, and their workflows may be
-/// gone.
+/// Checks the actions of each schedule as [`check`] does, after the loss of a majority. A schedule may have forgotten
+/// some actions, and their workflows may be gone.
+///
+/// `remembered` is what the surviving replicas knew before any repair: the workflows that are left, those whose end was
+/// heard, and the schedules with the workflows that they know of. `apart` is the largest skew between two clocks.
 ///
 /// # Panics
 /// If it acted twice at one time, or otherwise than the loss explains.

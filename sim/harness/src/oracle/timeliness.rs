@@ -78,6 +78,7 @@ pub fn attempt_begins(
             heartbeat_deadline.min(previous.start_to_close)
         });
 
+    // `given_up` has the attempts that an injected fault of `mainstay test` has reported as failed.
     if started + TOLERANCE < due && ledger.promises().given_up.contains(&previous.token) {
         return sometimes!("excuse: chaos has given up an attempt");
     }

@@ -82,6 +82,8 @@ pub fn check_ramps(runs: &[Run], ledger: &Ledger) {
         .iter()
         .flat_map(|run| promotions.iter().map(move |promotion| (run, promotion)))
     {
+        // `place` is the percentage that a ramp must reach to include this workflow id. `promotion.percentage` is the
+        // largest share that the version's ramp had, and `promotion.at` is when the version became current.
         let place = place_in_ramp(&run.execution.workflow_id);
         if inherits_version(run) || place <= promotion.percentage as f64 {
             continue;

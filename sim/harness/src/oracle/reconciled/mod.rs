@@ -193,7 +193,8 @@ fn undivided_ranges(table: &Placement) -> Vec<Range<u32>> {
         .collect()
 }
 
-/// Checks that the shard which serves a range of slots has exactly their latest surviving rows.
+/// Checks that the shard which serves a range of slots after a recovery has exactly their latest surviving rows.
+/// `surviving` is the oracle's own replay of the surviving logs, and `remains` is what the recovery has made of them.
 fn check_rows(
     surviving: &Surviving,
     remains: &SurvivingReplicas,
@@ -201,6 +202,7 @@ fn check_rows(
     slots: Range<u32>,
 ) {
     let slot = slots.start as u16;
+    // The holder is the group with the latest surviving rows of the slot: the last one that a split handed it to.
     let holder = surviving.holder_of(slot, table);
     let group = table.group_of(slot);
     let recovered = &remains.groups[group as usize].shard;
@@ -240,6 +242,8 @@ fn check_split(
         });
     };
 
+    // The source has left the slots once it has stopped serving them, and the target has arrived once it serves them. A
+    // retired target belongs to an aborted split, and never serves.
     let is_published = split.is_published();
     require(
         source.has_left_to(split.target) == is_published && target.has_arrived() == is_published,

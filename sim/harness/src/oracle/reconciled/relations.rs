@@ -324,7 +324,8 @@ impl Check<'_> {
         );
     }
 
-    /// A child ends with its parent or outlives it, as its policy says.
+    /// Checks a child of a closed run after the repairs. If it is to outlive the run, it must exist, be started again,
+    /// or have a reason to be absent. Otherwise it must have stopped, or a message that stops it must be in an outbox.
     fn check_child_of_closed_run(&self, parent: &RunRows, child: &ChildRecord) {
         // After a reset, a later run of the parent may be responsible for the child.
         if self.is_handed_on(parent, child) {

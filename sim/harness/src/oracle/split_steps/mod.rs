@@ -137,6 +137,8 @@ impl Committed {
         group: u32,
         index: u64,
     ) -> Result<Checked, String> {
+        // `progress.read` is the last entry after which the oracle could read the group's rows. `behind_since` is set
+        // while a later one is applied, so `missed_since` says that the state after an earlier entry was missed.
         let progress = self.progress.entry(group).or_default();
         let missed_since = progress.behind_since;
         let is_news = index > progress.read;
@@ -169,6 +171,7 @@ impl Committed {
             };
             self.follow_table(record.splits, applied_at)?;
         }
+        // `slots.left` has a record for each range of slots that the shard has frozen for a split's target.
         for left in &slots.left {
             self.frozen_at.entry(left.target).or_insert(applied_at);
         }
@@ -279,6 +282,7 @@ impl Committed {
 
     /// Compares the three groups of each split, unless the newest state of one of them is unknown.
     fn check_steps(&self) -> Result<(), String> {
+        // A group is behind while it has applied an entry after which the oracle could not yet read its rows.
         let is_known = |group: &u32| {
             let progress = self.progress.get(group);
             progress.is_none_or(|progress| progress.behind_since.is_none())
@@ -293,6 +297,7 @@ impl Committed {
 
             let source = self.slots.get(&split.source).unwrap_or(&untouched);
             let target = self.slots.get(&split.target).unwrap_or(&untouched);
+            // The source may delete the moved rows only once no list can be read by the old slot table any more.
             let published_at = self.published_at.get(&split.target);
             let may_drop = published_at.is_some_and(|at| trace::now() >= *at + KEPT_FOR_LISTS);
             order::check_shards(split, source, target, may_drop)

@@ -49,6 +49,8 @@ pub(super) fn check_shards(
     target: &SlotsRecord,
     may_drop: bool,
 ) -> Result<(), &'static str> {
+    // `given_away` is the source's record of the frozen slots, whose `position` is how far their rows are deleted.
+    // `target.number` counts the imports of rows, and returns to 0 when the target begins to serve.
     let given_away = given_to(source, split.target);
     let is_frozen = given_away.is_some_and(|left| (left.from, left.to) == (split.from, split.to));
     let is_dropping = given_away.is_some_and(|left| left.dropped || !left.position.is_empty());

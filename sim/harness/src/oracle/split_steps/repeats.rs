@@ -88,7 +88,8 @@ impl GroupSteps {
         let stored = stored.unwrap_or_default().into_iter();
         let mut has_new_steps = false;
         for step in stored.filter_map(|(index, stored)| Step::decode(index, stored)) {
-            // A session that begins again after another one takes its imports again.
+            // A session is one attempt to copy a split's rows. One that begins again after another takes its imports
+            // again, so its earlier steps are forgotten.
             if let Op::BeginArrival(begin) = &step.op
                 && begin.session != self.session
             {

@@ -82,8 +82,12 @@ impl Contents {
         (self.owned != later.owned).then(|| difference(&self.owned, &later.owned))
     }
 
-    /// Reads the rows of a replica that concern a split: those of `slots` as `owned`, and those that belong to no slot
-    /// as `shared`. Rows that the simulator has planted are left out.
+    /// Reads the rows of a replica that concern a split. Those of `slots`, the hash buckets of workflow ids that it
+    /// moves, become `owned`. Namespaces, the outcomes of messages and commands, and low-water marks belong to no slot
+    /// and are copied whole; they become `shared`.
+    ///
+    /// All other rows are left out, such as the index rows of lists. So are planted rows, which no entry wrote: the
+    /// simulator adds them to a replica to see where they end up.
     fn read(shard: &Shard, group: u32, slots: Range<u32>) -> Result<Self, StorageError> {
         let (store, ..) = shard.range();
         let prefix = group.to_be_bytes();
@@ -93,6 +97,7 @@ impl Contents {
             ..Self::default()
         };
 
+        // This files each row under `shared` or `owned`. It always returns true, so that the scan goes on.
         let mut sort = |key: &[u8], value: &[u8]| {
             let key = &key[prefix.len()..];
             let rows = match key[0] {
@@ -153,6 +158,7 @@ pub(super) fn check_copy(
         return Ok(());
     };
 
+    // A snapshot is confirmed unless its replica has discarded a failed entry on which the leader has not decided yet.
     // Replicas differ only during a bug of the engine, which other oracles judge.
     let mut confirmed = frozen.iter().filter(|snapshot| snapshot.is_confirmed);
     let Some(first) = confirmed.clone().next() else {
