@@ -9,21 +9,20 @@ use mainstay_engine::Error;
 use crate::auth::{SharedSubject, Subject};
 use crate::status::Refusal;
 
-/// The methods that wait for something by design. Their calls never count as slow.
-const WAITING: [&str; 12] = [
+/// The methods other than polls that wait for something by design.
+const WAITING: [&str; 6] = [
     "describe_activity_execution",
     "describe_nexus_operation_execution",
     "execute_multi_operation",
     "get_workflow_execution_history",
-    "poll_activity_execution",
-    "poll_activity_task_queue",
-    "poll_nexus_operation_execution",
-    "poll_nexus_task_queue",
-    "poll_workflow_execution_update",
-    "poll_workflow_task_queue",
     "query_workflow",
     "update_workflow_execution",
 ];
+
+/// Whether a method waits for something by design, so that its calls never count as slow.
+fn waits_by_design(method: &str) -> bool {
+    method.starts_with("poll_") || WAITING.contains(&method)
+}
 
 /// What a call is about, for its log lines and its audit event.
 pub(crate) struct About {
@@ -95,7 +94,7 @@ impl About {
         }
 
         let is_slow = slow_after.is_some_and(|limit| took > limit);
-        if is_slow && !WAITING.contains(&method) {
+        if is_slow && !waits_by_design(method) {
             tracing::warn!(
                 component = "frontend",
                 operation = method,
@@ -106,5 +105,17 @@ impl About {
                 "a call was slow"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_long_poll_counts_as_slow() {
+        assert!(waits_by_design("poll_workflow_execution_time_skipping"));
+        assert!(waits_by_design("get_workflow_execution_history"));
+        assert!(!waits_by_design("start_workflow_execution"));
     }
 }
