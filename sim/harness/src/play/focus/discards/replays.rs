@@ -70,6 +70,11 @@ pub(super) fn refusal_of_repeated_verdict(world: &World) -> Option<String> {
 /// Describes a replica on which the signal of the last verdict would take effect after a fix. A node repeats a proposal whose
 /// answer it has lost, and such a copy can arrive after the caller was told INTERNAL and has sent the signal anew.
 pub(super) fn effect_of_discarded_signal(world: &World) -> Option<String> {
+    // A node without peers loses no answer. It repeats no proposal, and gives its commands no ids.
+    if world.nodes.len() == 1 {
+        return None;
+    }
+
     replicas::find(world, |group, shard| {
         let index = shard.discards()?.confirmed_through;
         let log = log_replay::whole_log(&world.running_machines(), group);
