@@ -244,6 +244,12 @@ impl Machine for ShardMachine {
         self.shard.digest_of(&*view)
     }
 
+    /// Rows with a discard that has no verdict yet are left out. Another replica may have applied that entry and told its caller
+    /// so, and then that one is right, however many have discarded it.
+    fn may_be_compared(&self) -> Result<bool, StorageError> {
+        Ok(self.shard.discards()?.unconfirmed.is_empty())
+    }
+
     /// Keeps a checkpoint of a replica that is being quarantined, so that the cause can be examined later.
     fn keep_evidence(&self, reason: &str) {
         let (store, ..) = self.shard.range();

@@ -396,21 +396,26 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
 
         R::spawn_supervised("state digest", async move {
             let digest = R::disk(move || {
+                if !machine.may_be_compared()? {
+                    return Ok(None);
+                }
+
                 let mut view_sender = Some(view_sender);
-                machine.digest(&mut || {
+                let digest = machine.digest(&mut || {
                     // The send fails only if the group has stopped.
                     let _waits = view_sender.take().map(|view_sender| view_sender.send(()));
-                })
+                });
+                digest.map(Some)
             });
             match digest.await {
-                Ok(digest) => digests.add(index, digest),
+                Ok(Some(digest)) => digests.add(index, digest),
                 Err(StorageError::Corrupt(reason)) if can_be_rebuilt => quarantine.begin(&reason),
                 // This replica counts as silent in this comparison, and the next one may work.
-                Err(_) => {}
+                Ok(None) | Err(_) => {}
             }
         });
 
-        // If hashing fails before it has a view, the sender is dropped, which ends this wait too.
+        // If hashing fails or is left out before it has a view, the sender is dropped, which ends this wait too.
         let _taken = view_taken.await;
     }
 }

@@ -86,6 +86,15 @@ pub trait Machine: Send + Sync + 'static {
     /// If they cannot be read.
     fn digest(&self, taken: &mut dyn FnMut()) -> Result<u64, StorageError>;
 
+    /// Whether the rows as they are now may take part in a comparison of replicas. They must not while the machine knows that
+    /// they may be wrong on a majority, since that would outvote the only sound replica. May block.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    fn may_be_compared(&self) -> Result<bool, StorageError> {
+        Ok(true)
+    }
+
     /// The replica is in quarantine for this reason, and its rows are about to be replaced or deleted. This is the last
     /// chance to keep them for an operator. May block, and may be called again for the same rows.
     fn keep_evidence(&self, _reason: &str) {}

@@ -107,6 +107,13 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         pick(prng, &[0, 0, 1, 2]),
     );
 
+    // A comparison of rows that begins while the only sound replica is away must not outvote it.
+    if story == Story::Drawn && seed.is_multiple_of(3) {
+        shape
+            .chosen_knobs
+            .insert("digests: time between comparisons".into(), 0);
+    }
+
     // The other stories need their steps in order.
     if matches!(story, Story::Drawn | Story::LongAbsence) && prng.below(4) == 0 {
         shape.delays = Some(delays::draw(prng, DELAYS_UNTIL));
