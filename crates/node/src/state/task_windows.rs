@@ -222,8 +222,8 @@ impl OfGroup {
 
     /// Puts a task into a class. Returns true if it counts as offered, and false if it is spilled.
     ///
-    /// A spilled task waits only in its row, until its class has room. Tasks of an overflow, the class for keys that
-    /// have no class of their own, always spill. If `may_spill` refuses, the task is offered regardless.
+    /// A spilled task waits only in its row, until its class has room. An overflow, the class for keys that have no
+    /// class of their own, counts as full. If `may_spill` refuses, the task is offered even without room.
     fn add(
         &mut self,
         queue: &Arc<QueueKey>,

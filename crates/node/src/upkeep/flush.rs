@@ -125,7 +125,8 @@ async fn flush<R: Runtime>(node: &Node<R>) -> u64 {
     bytes
 }
 
-/// Purges the logs behind the state. What they keep for peers takes at most a quarter of the space that the state leaves.
+/// Purges the logs behind the state. What they keep for peers is limited to a quarter of the space that the state
+/// leaves, but each group's limit is at least the minimum in `PEER_BYTES`.
 ///
 /// `gives_space_back` is set on a node that is idle or full, whose logs then keep little that no peer is known to need.
 async fn purge<R: Runtime>(node: &Node<R>, gives_space_back: bool) {

@@ -324,7 +324,7 @@ impl Queue {
             && let Some((ticket, call)) = self.waiting.pop_first()
         {
             self.running += 1;
-            // A waiting call keeps only the key of its row in memory, so the other fields stay empty here.
+            // The other fields of the row are not kept in memory while a call waits, so they stay empty here.
             let row = TaskRow {
                 namespace_id: destination.namespace_id.clone(),
                 task_queue: destination.name.clone(),

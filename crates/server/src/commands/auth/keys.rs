@@ -192,7 +192,8 @@ async fn rotate(flags: &Rotate, is_json: bool) -> Result<(), AuthCommandError> {
     Ok(())
 }
 
-/// Prints a new secret. It is alone on stdout, so that scripts can capture it; the explanations go to stderr.
+/// Prints a new secret. In text output it is alone on stdout, so that scripts can capture it, and the explanations go
+/// to stderr.
 async fn show_secret(
     target: &Target,
     flags: &ConnectFlags,

@@ -353,7 +353,7 @@ fn lost_nodes(
     Ok(named)
 }
 
-/// Refuses a recovery if the survivors have a quorum, or the other nodes may come back.
+/// Refuses a recovery if the survivors have a quorum in every group, or if the other nodes may come back.
 fn check_quorum_is_lost(
     remains: &SurvivingReplicas,
     directories: &[OfflineDirectory],

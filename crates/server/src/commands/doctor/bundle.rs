@@ -84,7 +84,7 @@ error.to_string()
     Ok(files.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Writes the files, without secrets, as a gzipped tar that only its owner can read.
+/// Writes the files as a gzipped tar that only its owner can read. Secrets of a recognized form are redacted.
 fn write_tarball(path: &Path, files: &[(&'static str, String)]) -> io::Result<()> {
     let file = OpenOptions::new()
         .write(true)

@@ -7,7 +7,7 @@ use crate::serve::tls::{Ports, TlsFlags};
 
 const ABOUT: &str = "certificates";
 
-/// Reports how long each certificate is valid, and everything that is wrong with it.
+/// Reports how long each certificate is valid, and the problems that are found with it.
 pub fn check(flags: &TlsFlags, findings: &mut Findings) {
     // Load the files as a starting server does, to meet the same errors.
     let opened = Ports::open(flags);

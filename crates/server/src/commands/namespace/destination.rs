@@ -168,7 +168,8 @@ impl Destination {
         history: RawHistory,
         accept_lost_children: bool,
     ) -> Result<(), Status> {
-        // A run that has only been started and signalled has no workflow task to go on from, and is started anew.
+        // A run that has only been started and signalled has no workflow task to go on from. It is started anew, unless
+        // it is a child.
         if let Some((first, rest)) = history.events.split_first()
             && let Some(signals) = rest
                 .iter()

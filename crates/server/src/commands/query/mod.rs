@@ -142,7 +142,7 @@ async fn answer(global: &Global, flags: &QueryFlags) -> Result<(), QueryError> {
         list(client, namespace, query, export, flags.limit).await
     };
 
-    // The server does not say why it denies a call. The client knows which credentials it has sent.
+    // The server may deny a call without a reason. Then the client explains it by the credentials that it has sent.
     if let Err(QueryError::Refused { status, .. }) = &mut result
         && matches!(
             status.code(),
