@@ -131,8 +131,8 @@ async fn complete_workflow_task(
 }
 
 /// How many activities have completed, which is the result of the last one. 0 if the history has none.
+/// Each activity returns its input plus 1, and the first one gets 0.
 async fn activities_done(
-    /// Each activity returns its input plus 1, and the first one gets 0.
     client: &mut Client,
     server: &Server,
     task: &api::PollWorkflowTaskQueueResponse,

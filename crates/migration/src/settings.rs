@@ -284,8 +284,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Copies a deployment's current version, ramping version and manager. Its other versions appear when
-    /// their workers poll.
+    /// Copies a deployment's current version and ramping version and, if it has either, its manager. Its other versions
+    /// appear when their workers poll.
     async fn copy_deployment(&self, name: &str) -> Result<()> {
         let wanted = self.source.deployment(name).await?;
         let stored = self.target.deployment(name).await?;

@@ -107,8 +107,8 @@ fn content_headers(payload: &Payload) -> Option<HeaderMap> {
     Some(headers)
 }
 
-/// Converts a body and its content headers into a payload. `None` if it claims to be an encoded
-/// `Payload` message, and is none.
+/// Converts a body and its content headers into a payload. `None` if it claims to be an encoded `Payload` message, and
+/// is malformed or exceeds the limits of decoding.
 pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Option<Payload> {
     let content_headers = headers
         .iter()
@@ -135,7 +135,9 @@ pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Option<Payload> {
     let format = parameters.get("format").copied();
     let message_type = parameters.get("message-type").copied();
 
-    // A known encoding fits only if there is no further content header or parameter that it would lose.
+    // `content` has the `content-*` headers without their prefix, except `content-length` and `content-encoding`,
+    // which are dropped. A known encoding fits only if `content-type` is the one header left, and has no parameter that
+    // would be lost. The exception is `WHOLE_PAYLOAD`, whose parameters are ignored.
     let decoded = match (
         media_type.as_str(),
         content.len(),

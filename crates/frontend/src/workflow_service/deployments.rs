@@ -319,7 +319,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
-    /// Sets or removes the manager of a deployment, which is the only identity that may then change it.
+    /// Sets or removes the manager of a deployment, which is the only identity that may then change its routing or
+    /// delete its versions. Any identity may replace the manager.
     #[allow(deprecated)]
     pub(super) async fn set_worker_deployment_manager(
         &self,

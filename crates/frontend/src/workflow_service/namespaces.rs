@@ -374,8 +374,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
-    /// Refuses the deletion of a namespace that must stay. This is checked for every change, since `UpdateNamespace`
-    /// can delete too, by setting the state.
+    /// Refuses the deletion of a namespace that must stay. It is called for any change that leaves the state as
+    /// deleted, since `UpdateNamespace` can delete too.
     fn check_deletion(&self, namespace: &NamespaceRecord) -> CallResult<()> {
         let refusal = if namespace.name == SYSTEM_NAMESPACE {
             "unable to delete system namespace".into()

@@ -157,7 +157,8 @@ fn position(namespace: &NamespaceRecord, id: &str) -> CallResult<usize> {
     index.ok_or_else(|| invalid("Workflow Rule with this ID not Found."))
 }
 
-/// Adds a rule to a namespace. If there is no room, the rule that expires first gives way, even if its time has not come.
+/// Adds a rule to a namespace. If there is no room, the rule that expires first gives way, even if its time has not
+/// come. If no rule has an expiration time, the new one is refused then.
 fn add(namespace: &mut NamespaceRecord, new: &RuleRecord) -> CallResult<()> {
     // An earlier try has stored it, and its answer was lost.
     if namespace.rules.contains(new) {
