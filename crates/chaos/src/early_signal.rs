@@ -27,7 +27,7 @@ impl<R: Runtime> Chaos<R> {
     /// Returns true if the caller must keep the task from its worker.
     ///
     /// The task has started, so only the one that replaces it can have the signal. A spawned task waits for
-    /// the signal, and then fails this one.
+    /// the signal, for at most `WITHHELD_MAX`, and then fails this one.
     pub(crate) fn withholds(
         self: &Arc<Self>,
         namespace: &str,

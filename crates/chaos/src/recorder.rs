@@ -103,8 +103,8 @@ impl<R: Runtime> Chaos<R> {
         self.state().workflows.recording.remove(&run_id);
     }
 
-    /// Handles GetWorkflowExecutionHistory. A page that ends its run is held until the journal has the whole
-    /// history, because a test may end its server as soon as it has a result.
+    /// Handles GetWorkflowExecutionHistory. A page that ends its run is held until the journal has the whole history,
+    /// for at most `RECORDING_TIMEOUT_MS`, because a test may end its server as soon as it has a result.
     pub(crate) async fn read_history(
         &self,
         request: GetWorkflowExecutionHistoryRequest,

@@ -111,8 +111,8 @@ pub(super) fn read(text: &str, read_duration: DurationParser) -> Result<Rules, R
 /// Maps a byte offset in the file to its line number.
 type Line<'a> = &'a dyn Fn(usize) -> usize;
 
-/// Validates the table `[jwt]`, and records the line of each setting for later error messages. `line` converts an
-/// offset in the file to its line number.
+/// Validates the table `[jwt]`, and records the line of each setting but `issuer` for later error messages. `line`
+/// converts an offset in the file to its line number.
 fn read_jwt(
     raw: Jwt,
     line: Line<'_>,

@@ -71,7 +71,7 @@ impl Archival {
         }
     }
 
-    /// Uploads and deletes all runs of a shard that have expired by now.
+    /// Uploads and deletes the runs of a shard that have expired by now. An unreadable run stays, and is reported.
     ///
     /// `shown` is the backlog that operators see during the round, and `remaining` collects what they
     /// see after it. From `overdue_at` on, the round is reported as too slow.

@@ -94,7 +94,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
     }
 
     /// Uploads the log up to each restore point in turn, and starts full copies and expiry when they are due. Returns
-    /// only with an error that retrying does not fix.
+    /// only with an error, after which the archiver opens the archive again.
     pub async fn run(mut self) -> Result<(), ArchiverError> {
         if let Some(copy) = self.copies.last() {
             let parts = self.archive.parts_from(copy.after + 1).await?;

@@ -155,8 +155,8 @@ impl Standby {
             .content)
     }
 
-    /// Closes the archive, applies what is left of it, and waits out the primary's lease. Then it persists the outcome,
-    /// after which the promotion can only go forward.
+    /// Closes the archive unless the mode is `WithoutArchive`, applies the remaining log, and waits out the primary's
+    /// lease. Then it persists the outcome, after which the promotion can only go forward.
     ///
     /// To *close* the archive is to append a log part that names the new cluster, at which the primary stops. The
     /// *lease* is how long the primary works on after it last found the archive open.
@@ -215,8 +215,8 @@ impl Standby {
         }
         self.flush::<R>().await?;
 
-        // The wait comes before the outcome is persisted, so that a promotion that is interrupted here waits again. A fenced
-        // primary has stopped already, and is not waited for.
+        // The wait comes before the outcome is persisted, so that a promotion that is interrupted here waits again. A
+        // lossless promotion does not wait, since its primary was fenced and has stopped already.
         let lease_s = closing_part.as_ref().unwrap_or(&promotion.point).lease_s;
         if let Some(lease_s) = lease_s.filter(|_| !promotion.is_lossless) {
             sometimes!("standby: promotion waits for the primary's lease");

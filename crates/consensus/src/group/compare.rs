@@ -65,7 +65,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// Returns when all have answered, or after `timeout`.
     ///
     /// # Errors
-    /// As [`Group::propose`]; [`Error::Unknown`] if the rows here could not be hashed in time.
+    /// As [`Group::propose`]. A replica that is not hashed in time, also this node's own, only counts as silent.
     pub async fn compare(&self, timeout: Duration) -> Result<Comparison, Error> {
         let deadline = R::Instant::now() + timeout;
         // Each replica hashes its rows when it applies this entry.

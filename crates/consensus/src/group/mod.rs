@@ -376,7 +376,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                     return Err(StorageError::Corrupt(reason).into());
                 }
 
-                // Nothing else would begin an election: this group has no timer.
+                // Nothing else would begin an election: the node's timer passes over a group with one member.
                 inner.meter.elections.increment(1);
                 self.elect_only_member()
                     .await
@@ -502,7 +502,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             },
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 sometimes!("proposal: refused by a former leader");
-                // openraft refuses as a leader only when no majority has renewed its lease.
+                // A leader that refuses without naming a successor has had no majority to renew its lease.
                 if to.leader_id.is_none() && self.is_leader() {
                     inner.last_refusal.note();
                 }

@@ -320,7 +320,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
                 || members.nodes().next().is_none()
                 || self.quarantine.is_dormant()
             {
-                // There is no other member to send heartbeats to or to hold an election with.
+                // This replica is alone or no member, and so has neither heartbeats to send nor an election to hold.
                 return false;
             } else if is_voter
                 && !is_quarantined

@@ -29,7 +29,7 @@ struct ReadQueue {
 
 impl<R: Runtime, M: Machine> Group<R, M> {
     /// Returns when everything that was committed before the call is applied here, if this node leads: what is read
-    /// from the machine after it is up to date. A single voter answers at once.
+    /// from the machine after it is up to date. A group's only member answers at once.
     ///
     /// # Errors
     /// [`Error::NotLeader`]; [`Error::NoQuorum`] if this node cannot know whether it leads.

@@ -99,7 +99,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 }
 
 /// Rebuilds a replica whose rows are in quarantine, by asking the leader for its state. A quarantined leader first
-/// hands its leadership over. Ends when the replica is sound again, or the task of a later quarantine takes over.
+/// hands its leadership over. Ends when the replica is sound again, dormant or gone, or the task of a later quarantine
+/// takes over.
 pub(crate) async fn run<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
     let mut is_persisted = false;
     let mut generation = None;

@@ -326,7 +326,8 @@ impl<R: Runtime> Writer<R> {
                 !policy.should_yield() && !self.shared.has_peers.load(Ordering::Relaxed);
             self.write(std::mem::take(&mut batch), is_lone_client).await;
 
-            // A delay helps only if the next batch can grow by it: not for a lone client, and not after a full batch.
+            // A delay helps only if the next batch can grow by it. That is assumed if this one had several urgent
+            // operations, but fewer than a batch may have.
             let could_grow = (2..BATCH_OPERATIONS.get()).contains(&urgent_count);
             if could_grow {
                 self.delay_next_commit(begun).await;

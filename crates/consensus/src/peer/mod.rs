@@ -708,7 +708,8 @@ impl<R: Runtime> Inner<R> {
             self.names.check(hello.from, certificate)?;
         }
 
-        // A hello that names no node only asks who is here. That is allowed, and nothing else: see `GREETING_SERVICE`.
+        // A hello that names no node is for whatever node is here, and may come from outside the cluster. Such an
+        // outsider may then call only `GREETING_SERVICE`.
         let names_node = hello.to != 0;
         if !self.is_member(hello) && names_node {
             return Err(self.stranger(hello));
