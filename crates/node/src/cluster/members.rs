@@ -353,8 +353,8 @@ fn is_impaired<R: Runtime>(node: &Node<R>, member: &MemberRecord, since: R::Inst
 /// Hands groups over to the nodes that should lead them, so that leaderships are spread over the live voters. Runs until
 /// the node stops.
 ///
-/// A node that is drained, is being removed or has a full disk gives up all its groups at once. Otherwise one group
-/// moves in each round, and only after the members have stayed the same for [`SETTLED_AFTER`].
+/// A node that is drained, is being removed or has a full disk gives up at once each group that another node can take.
+/// Otherwise one group moves in each round, and only after the members have stayed the same for [`SETTLED_AFTER`].
 pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
     let mut epoch = 0;
     let mut epoch_since = R::Instant::now();

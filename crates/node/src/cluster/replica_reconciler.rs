@@ -57,7 +57,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while node.every(POLL_INTERVAL.get()).await {
         let cluster = node.state().members.now();
 
-        // A node that is being removed changes no members. It hands over its groups first.
+        // A node that is being removed reconciles no group. It hands its groups over first.
         let is_being_removed = is_leaving(&cluster, node.id());
         for number in 0..node.group_count() {
             if node.state().leads(number) && !node.is_leaving() && !is_being_removed {
@@ -234,7 +234,7 @@ fn next_step(
         return Some(Step::Remove(unwanted_learners));
     }
 
-    // The count of voters grows only to odd numbers: an even number survives no more failures than one less.
+    // The count of voters grows towards an odd number: an even number survives no more failures than one less.
     let wanted: BTreeSet<u64> = wanted.into_iter().map(|member| member.node_id).collect();
     let largest_odd_count = wanted.len().min(voters_max).saturating_sub(1) / 2 * 2 + 1;
     let target_count = largest_odd_count.max(members.voters.len());

@@ -470,7 +470,8 @@ async fn awaited_page<R: Runtime>(
     })
 }
 
-/// A page with only the event that closed the run. It is empty if the run is still open at the deadline.
+/// A page with only the event that closed the run. It is empty if the run is still open at the deadline, except that a
+/// caller who does not wait gets the last event of a paused run.
 async fn close_event<R: Runtime>(
     node: &Node<R>,
     group: u32,

@@ -420,7 +420,7 @@ fn update_progress<R: Runtime>(node: &Node<R>, awaited: &AwaitedUpdate) -> Resul
         });
     }
 
-    // Until its acceptance, only the leader's memory knows of the update.
+    // The update is not accepted. A rejection is not stored, so its fate is read from the leader's memory.
     match awaited.update.as_ref().and_then(|update| update.fate()) {
         Some(Fate::Rejected(failure)) => Ok(Progress::failed(failure)),
         Some(Fate::Aborted(error)) => Err(error),

@@ -282,7 +282,8 @@ fn read<R: Runtime>(
             return true;
         }
 
-        // A read ends only beyond its first timer's time, since the next one must begin further on than this one.
+        // The limit on timers that are passed over applies only beyond the first timer's time. Otherwise the next read
+        // would begin at the same place, and get no further.
         first_ns = first_ns.min(row.due_ns);
         let has_read_enough = deferred >= DEFERRED_MAX && row.due_ns > first_ns;
         if row.due_ns > now_ns || due.rows.len() >= ROWS_MAX.get() || has_read_enough {

@@ -139,7 +139,7 @@ struct OfType {
 
 impl OfType {
     /// Creates the metric handles of a workflow type. `histogram_label` is the type if it has a histogram of its own,
-    /// else [`OTHER`].
+    /// else [`OTHER`], which then replaces the namespace in the histogram's labels too.
     fn new(namespace: &str, workflow_type: &str, histogram_label: &str) -> Self {
         let labels = |namespace: &str, workflow_type: &str| {
             [

@@ -129,9 +129,9 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     }
 }
 
-/// Carries a call out on a node without a cluster. Only a split makes it try again: the call waits while its slot is
-/// frozen between two shards. A single node's commands have no ids, so one is repeated only after its shard has refused
-/// it.
+/// Carries a call out on a node without a cluster. The call waits and tries again while a split has frozen its slot
+/// between two shards, or while this node does not act as the shard's leader. A single node's commands have no ids, so
+/// one is repeated only after its shard has refused it.
 async fn on_single_node<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     call: &C,

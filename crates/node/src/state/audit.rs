@@ -189,9 +189,9 @@ impl NodeState {
         ]
     }
 
-    /// Checks that a leader caches all tasks, calls and messages of its rows, and that a follower caches none. Calls
-    /// are the outbound ones of Nexus operations and callbacks. It also adds the tasks that this leader has offered to
-    /// their queues to `audit.offered`.
+    /// Checks that a leader caches the waiting tasks, calls and messages of the slots that it serves, and that a
+    /// follower caches none. Calls are the outbound ones of Nexus operations and callbacks. It also adds the tasks that
+    /// this leader has offered to their queues to `audit.offered`.
     fn audit_work(
         &self,
         group: u32,
