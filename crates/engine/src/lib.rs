@@ -143,7 +143,7 @@ pub(crate) type ApplyResult<T> = Result<T, Stop>;
 /// Applies a command to its entity.
 ///
 /// # Errors
-/// Only if the store fails or holds bytes that do not decode; then nothing may be written.
+/// If the store fails or holds damaged rows; then nothing may be written. A refusal is part of the `Outcome`.
 pub fn apply<'a>(
     context: &Context,
     store: &'a dyn Store,

@@ -198,7 +198,7 @@ pub fn repair(
 }
 
 /// Carries out a repair at the transaction's entity. A repair makes up for what one of two related entities has lost,
-/// as after a quorum loss, mostly by sending a message again. It does nothing if the entity no longer needs it.
+/// as after a quorum loss, mostly by sending a message again.
 fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
     match repair {
         // The parent has recorded the start, but the child is missing. It begins again under the same run id.

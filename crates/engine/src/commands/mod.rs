@@ -276,8 +276,9 @@ fn reject(
     };
     let message = failure_message(cause, &text);
 
-    // From the second attempt on, a bad command changes nothing and the task is left to time out. The exception is an
-    // attempt to close the run while unseen events are buffered: the worker needs a new task at once, to see them.
+    // From the second attempt on, a bad command that is not fatal changes nothing, and the task is left to time out.
+    // The exception is an attempt to close the run while unseen events are buffered: the worker needs a new task at
+    // once, to see them.
     let pending_task = run.record.workflow_task.as_ref();
     let is_retry = pending_task.is_some_and(|task| task.attempt > 1);
     let has_unseen_events = cause == Cause::UnhandledCommand;

@@ -130,8 +130,8 @@ fn backoff(tx: &mut Transaction<'_>, attempt: i32) -> i64 {
     nominal - tx.prng.below(nominal.unsigned_abs() / 5) as i64
 }
 
-/// A failure that is small enough to store. Of a large one, only the kind and the beginning of the message are kept,
-/// and the same of its direct cause.
+/// A failure that is small enough to store. Of a large one and of its direct cause, only the beginning of the message
+/// is kept, and `failure_info` if that is small.
 fn shortened(failure: &Failure) -> Failure {
     if failure.encoded_len() <= FAILURE_SIZE_MAX {
         return failure.clone();

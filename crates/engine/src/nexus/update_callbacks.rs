@@ -20,7 +20,7 @@ use crate::{ApplyResult, Error, empty, failures};
 
 /// Attaches callbacks to an accepted update, and delivers them at once if it has ended.
 ///
-/// A callback that the update has already is not added again, so a repeated request changes nothing.
+/// A callback that the same request has attached already is not added again, so a retry changes nothing.
 pub(crate) fn attach(
     tx: &mut Transaction<'_>,
     command: &AttachUpdateCallbacks,

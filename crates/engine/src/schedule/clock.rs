@@ -70,7 +70,7 @@ pub(crate) fn fire(
 }
 
 impl Schedule {
-    /// Buffers the actions that are due, starts those that may start, and sets the timer. Every transition calls this before it saves.
+    /// Buffers the actions that are due, starts those that may start, and sets the timer. The caller saves the schedule.
     pub(super) fn go_on(&mut self, tx: &mut Transaction<'_>) -> ApplyResult<()> {
         debug_assert!(!self.is_closed(), "a deleted schedule would act");
         let missed_before = self.record.missed_catchup_window;

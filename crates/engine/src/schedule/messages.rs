@@ -43,6 +43,7 @@ impl Schedule {
 }
 
 /// Handles `StartScheduled` at the workflow. The outcome has the run id, unless another open run has the workflow id.
+/// It is refused if the namespace accepts no new workflows.
 pub(crate) fn start_workflow(
     tx: &mut Transaction<'_>,
     message: &StartScheduled,

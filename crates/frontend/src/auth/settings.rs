@@ -15,7 +15,7 @@ use super::redact;
 use super::subject::{duration_text, enum_text, list_text};
 
 /// The settings of a namespace for an audit event. `other` is the record on the other side of the change. Search
-/// attributes and rules can be many, so only those are named that `other` lacks.
+/// attributes and rules can be many, so only those are named that `other` lacks or has with another value.
 pub(super) fn of_namespace(namespace: &NamespaceRecord, other: &NamespaceRecord) -> AuditValues {
     let duration =
         |nanos: i64| duration_text(u64::try_from(nanos / NANOS_PER_SECOND).unwrap_or_default());
@@ -100,8 +100,8 @@ fn of_changed_queue(namespace: &NamespaceRecord, other: &NamespaceRecord) -> Aud
     ])
 }
 
-/// The rate limits of a task queue for an audit event, and those of its fairness weights that `other` lacks. `other` is
-/// the configuration on the other side of the change.
+/// The rate limits of a task queue for an audit event, and those of its fairness weights that `other` lacks or has with
+/// another value. `other` is the configuration on the other side of the change.
 pub(super) fn of_task_queue(config: &TaskQueueConfig, other: &TaskQueueConfig) -> AuditValues {
     let rate = |config: Option<&RateLimitConfig>| {
         let limit = config.and_then(|config| config.rate_limit.as_ref());

@@ -47,7 +47,7 @@ fn of_settings(request: &dyn Any) -> Option<Subject> {
 }
 
 /// Describes for the audit log the parts of an update that can lose data or stop work. An update that is refused has no
-/// old and new values, so this is all that its audit event says.
+/// old and new values, so this is all that its audit event says of the change.
 fn requested_change(update: &UpdateNamespaceRequest) -> String {
     let mut parts = Vec::new();
     if let Some(config) = &update.config {
