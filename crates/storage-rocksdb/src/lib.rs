@@ -165,8 +165,8 @@ const TABLE_FORMAT: i32 = 7;
 /// The size of a partition of an index or filter.
 const PARTITION_BYTES: usize = 4 << 10;
 
-/// The options of tables, with one cache of uncompressed blocks. The cache also holds indexes and filters, so it bounds
-/// all the memory of reads.
+/// The options of tables, with one cache of uncompressed blocks. The cache also holds indexes and filters, so they
+/// count against its capacity.
 fn table_options(cache_bytes: usize) -> rocksdb::BlockBasedOptions {
     let mut table = rocksdb::BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT);
@@ -179,8 +179,9 @@ fn table_options(cache_bytes: usize) -> rocksdb::BlockBasedOptions {
     cache.set_num_shard_bits((capacity as u64 / (4 * BLOB_BYTES_MIN)).max(1).ilog2() as i32);
     table.set_block_cache(&rocksdb::Cache::new_lru_cache_opts(&cache));
 
-    // Indexes and filters are partitioned, and only their top level is pinned. The whole index of a large file would
-    // not fit a shard of the cache, and would be read and decompressed again for every read.
+    // Indexes and filters are partitioned. Their top level is pinned, and in level-0 files their partitions are too.
+    // The whole index of a large file would not fit a shard of the cache, and would be read and decompressed again for
+    // every read.
     table.set_cache_index_and_filter_blocks(true);
     table.set_index_type(rocksdb::BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);

@@ -275,8 +275,8 @@ impl RowCache {
 }
 
 impl StateView for RowCache {
-    /// Reads a row from the cache, or else from the store, and then caches the result, even if there is no such row.
-    /// Rows that only scans usually read bypass the cache.
+    /// Reads a row from the cache, or else from the store. Unless a write overlaps, it then caches the result, even if
+    /// there is no such row. Rows that only scans usually read bypass the cache.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         if !(self.is_looked_up)(key) {
             return self.store.get(key);

@@ -81,7 +81,8 @@ fn line_of(text: &str, at: usize) -> usize {
 
 /// Appends the values of `table` and of its nested tables to `entries`. `above` is the path of `table`.
 ///
-/// `text` is the whole file, from which line numbers are computed. The caller fills in `Entry::below` afterwards.
+/// `text` is the whole file, from which line numbers are computed. `Entry::below` is left `None`. The caller sets it to
+/// the file's first table header, such as `[peer]`, in each entry that comes after that header.
 fn flatten(table: &DeTable<'_>, above: &[String], text: &str, entries: &mut Vec<Entry>) {
     for (key, value) in table {
         let path: Vec<String> = above

@@ -103,8 +103,8 @@ pub struct Inspection {
     pub warnings: Vec<String>,
 }
 
-/// Inspects the start command `typed`, as it would run with these variables. It fails only if the file or a variable is
-/// invalid by itself; other problems are in [`Inspection::settings`].
+/// Inspects the start command `typed`, as it would run with these variables. It fails if the file cannot be read, or if
+/// the file or a variable is invalid by itself; other problems are in [`Inspection::settings`].
 pub fn look(
     cli: &Command,
     typed: &[OsString],

@@ -123,8 +123,8 @@ pub fn json(settings: &[Effective], file: Option<&Path>) -> String {
     json!({ "settings": settings.iter().map(object).collect::<Vec<_>>() }).to_string()
 }
 
-/// A configuration file with all settings of a command and their defaults. Every value is commented out, so the file
-/// changes nothing until it is edited.
+/// A configuration file with a command's settings and their defaults, except the hidden ones. Every value is commented
+/// out, so the file changes nothing until it is edited.
 pub fn example(cli: &Command, which: Which) -> String {
     let definitions = Definitions::of(cli, which);
     let is_shown = |setting: &&Setting| {

@@ -277,8 +277,8 @@ impl Ports {
                 .map(Port::Tls)
                 .map_err(|reason| TlsError::Unusable { reason })
             };
-            // Only the gRPC and HTTP APIs can require a client certificate. The web interface (`pages`) accepts one,
-            // and the port of metrics and probes (`ops`) asks for none.
+            // The gRPC and HTTP APIs can require a client certificate. The web interface (`pages`) accepts one, and the
+            // port of metrics and probes (`ops`) asks for none.
             ports.api = port(&clients, &[HTTP_2])?;
             ports.http = port(&clients, &[HTTP_2, HTTP_1])?;
             ports.pages = port(&optional, &[HTTP_2, HTTP_1])?;

@@ -124,7 +124,8 @@ struct ReadFailures {
 impl Shard {
     /// Reads all rows of the shard, and checks them against each other.
     ///
-    /// During a split some rows lack their counterparts, so then only unreadable rows are reported.
+    /// During a split some rows lack their counterparts, so then only problems of the kind [`About::Rows`], such as
+    /// unreadable rows, are reported.
     pub fn audit(&self, progress: &mut dyn FnMut(u64)) -> Audit {
         let mut auditor = Auditor {
             shard: self,

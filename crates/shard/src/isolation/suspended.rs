@@ -158,7 +158,8 @@ pub(crate) fn admit(
         )));
     }
 
-    // Commands of clients are tried even for an entity that is set aside, so only an unconfirmed discard can stop them.
+    // Commands of clients are tried even for an entity that is set aside. So from here on, only an unconfirmed discard
+    // can stop them.
     let is_background = is_background(command);
     if !pass.has_fault_isolation() || (!is_background && pass.discards.unconfirmed.is_empty()) {
         return Ok(Ok(Vec::new()));

@@ -400,7 +400,7 @@ impl Value {
         Ok(())
     }
 
-    /// Decides whether the value takes effect. It is a mistake if it would, but is invalid.
+    /// Decides whether the value takes effect. If it would, but is invalid, that is a mistake for the older keys.
     ///
     /// `first_lines` has the line of the key's first value for each namespace so far, and is updated.
     fn judge(&self, first_lines: &mut BTreeMap<Option<String>, usize>) -> Result<Verdict, Mistake> {

@@ -226,7 +226,7 @@ fn check_pasted(text: &str) -> Result<(), Mistake> {
         }
 
         let code = written.split('#').next().unwrap_or_default();
-        // Only the places where YAML needs a space matter: the indentation, and behind `:` and `-`.
+        // This looks where YAML may need a space: at the start of the line, and after a space, `:` or `-`.
         let mut pairs = " ".chars().chain(code.chars()).zip(code.chars());
         if let Some((_, c)) =
             pairs.find(|(before, c)| " :-".contains(*before) && c.is_whitespace() && !c.is_ascii())
