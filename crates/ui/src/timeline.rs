@@ -281,7 +281,7 @@ fn apply_event(rows: &mut BTreeMap<i64, Row>, event: &Event) {
         }
     };
 
-    // The first event of the group that names another run provides the row's link.
+    // Of the events after the one that began the row, the first that names another run provides the row's link.
     if let Some(row) = rows
         .get_mut(&event.group())
         .filter(|row| row.linked.is_none())

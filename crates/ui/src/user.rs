@@ -39,7 +39,7 @@ pub struct User {
 
 impl User {
     /// Authenticates a request by bearer token, session cookie or client certificate, in that order. `None` if
-    /// authentication is off or there are no valid credentials.
+    /// authentication is off or there are no valid credentials, except that an invalid bearer token is an error.
     pub async fn authenticate(
         ui: &Arc<Ui>,
         parts: &Parts,
@@ -225,7 +225,7 @@ pub async fn by_token(ui: &Ui, text: &str) -> Result<(Caller, Session), Problem>
     let csrf_token = CsrfToken::random().ok_or_else(Problem::no_randomness)?;
     let session = Session::begin(&caller, csrf_token.0, now());
 
-    // Bootstrap admin keys have no row in the cluster, so their sessions end only by timeout.
+    // Bootstrap admin keys have no row in the cluster, so their sessions are not tied to the key.
     let is_stored = |key: &ApiKey| {
         ui.api
             .auth()

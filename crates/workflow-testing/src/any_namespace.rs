@@ -67,7 +67,7 @@ impl Interceptor for AnyNamespace {
 
 impl AnyNamespace {
     /// Answers a call, and retries it once if it fails for an unknown namespace, which is then registered, or for an
-    /// unknown search attribute.
+    /// unknown search attribute. The completion of a workflow task is not retried for an unknown attribute.
     async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         let answer = self.attempt(&call, &next).await;
         let Err(status) = &answer else { return answer };

@@ -64,7 +64,8 @@ pub fn of(run: &Observation, mask: Mask, unreplayed: &BTreeSet<String>) -> Profi
     }
 
     // `unsignalled` names the workflows that got no signal, `retried` the activity types that needed more than one
-    // attempt, and `histories` the files that `restart` replays. `mocks` is not known from the run.
+    // attempt, and `histories` the files that `restart` replays. `mocks`, the activity types that the tests replace
+    // with mocks, cannot be derived from this run.
     Profile {
         mask,
         unsignalled,

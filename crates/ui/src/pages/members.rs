@@ -69,7 +69,10 @@ fn action_named(name: &str) -> Result<MemberAction, Problem> {
 })
 }
 
-/// The action buttons in a node's row. Only actions that would change something are offered.
+/// The action buttons in a node's row; none for a node that is removed or leaving.
+///
+/// Draining moves the node's leadership and task queues to other nodes, while its replicas stay. Promote is offered if
+/// the node has a learner replica. It changes nothing by itself: the server only checks whether the node can vote.
 pub fn links(base: &str, node: &NodeStatus, missing_role: &MissingRole) -> Markup {
     let Some(member) = node
         .member

@@ -171,8 +171,8 @@ impl StandIn {
     }
 
     /// Handles a worker's call in place of the server. Polls get only probes, the tasks that the replay check makes up,
-    /// and the response to a probe goes to [`Self::ask`]. Calls that are no poll and concern no probe go on to the
-    /// server.
+    /// and the response to a probe goes to [`Self::ask`]. An activity's completion or failure is taken as the response
+    /// to an activity probe. Other calls that are no poll and concern no probe go on to the server.
     async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         let (token, answer) = match call.workflow_method().unwrap_or_default() {
             "PollWorkflowTaskQueue" => {

@@ -118,7 +118,7 @@ pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observatio
         )
     });
 
-    // A node that has served nothing for so long must not report that it is healthy.
+    // A node that has served nothing for so long must not report that it is healthy, unless a fault slows calls down.
     for (node, observation) in stalled.into_iter().filter(|_| !period.is_slow()) {
         let waited = observation.waits.map_or(Duration::ZERO, |(_, since)| since);
         // Each `since` is the time from which one health check has passed while the probe waits: the node's readiness,

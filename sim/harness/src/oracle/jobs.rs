@@ -60,7 +60,8 @@ pub fn check(jobs: &BTreeMap<String, Job>, runs: &[Run], has_clock_readings: boo
     }
 }
 
-/// Checks that a job which signals has reached no run twice, and each run that it must have found.
+/// Checks that a job which signals has reached no run twice, and each run that it must have found. Runs that a reset
+/// has made are excused from both.
 fn check_signals(id: &str, job: &Job, runs: &[Run], has_clock_readings: bool) {
     let name = signal_name(id);
     let is_of_job = |event: &&HistoryEvent| match &event.attributes {

@@ -242,8 +242,8 @@ fn gauges(
     Ok(gauges)
 }
 
-/// Counts the workflow tasks in a node's queues by their labels. `queued` has the group and sequence number of each
-/// task.
+/// Counts the workflow tasks in a node's queues by their labels, except sticky ones. `queued` has the group and
+/// sequence number of each task.
 fn backlogs(
     up: &[&SimNode],
     groups: u32,

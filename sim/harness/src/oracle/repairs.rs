@@ -463,7 +463,8 @@ fn forced(space: ListSpace, row: &VisibilityRecord, prng: &mut Prng) -> Op {
     }
 }
 
-/// Removes a listed entity, offline or by a forced command. Its items must go, and all others stay.
+/// Removes a listed entity or run, offline or by a forced command. Its items (rows, tasks, timers and list rows) must
+/// go, though a terminated run need only leave the list of open runs. Those of other entities and runs must stay.
 fn check_removal(
     shard: &Shard,
     space: ListSpace,

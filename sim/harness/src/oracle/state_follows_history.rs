@@ -98,7 +98,8 @@ pub fn check_dead(disk: &Disk, table: &Placement) {
     check_shards(&disk.state(), table);
 }
 
-/// Checks all shards as they were at one moment. No shard is ahead of another then, so no missing message is excused.
+/// Checks all shards as they were at one moment. No shard is ahead of another then, so a missing message is not
+/// excused, unless a shard is amid a split.
 ///
 /// # Panics
 /// As [`check_dead`], or if a message between a parent and a child is missing.

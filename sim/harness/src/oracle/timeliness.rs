@@ -95,7 +95,8 @@ pub fn attempt_begins(
     );
 }
 
-/// Checks that each timeout and timer in a history fired no earlier than its duration after the event that began it.
+/// Checks that timers, activity timeouts and the start-to-close timeouts of workflow tasks fired no earlier than their
+/// duration after the event that began them, less `TOLERANCE`.
 pub fn check_timeouts(run: &Run) {
     let event = |id: i64| {
         run.events

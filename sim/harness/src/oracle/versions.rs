@@ -70,7 +70,8 @@ fn inherits_version(run: &Run) -> bool {
     })
 }
 
-/// Until a version is current, it gets only the workflows within the share of its ramp.
+/// Until a version is current, it gets only the workflows within the share of its ramp, and runs that inherit their
+/// version.
 ///
 /// # Panics
 /// If it got another.

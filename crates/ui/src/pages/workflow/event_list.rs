@@ -41,8 +41,8 @@ impl EventList<'_> {
 
     /// Renders the page of events in the chosen view, with links for view, order, download and paging.
     ///
-    /// An empty view is the compact one, and an empty order is oldest first. `reset` is `None` for an archived run and
-    /// for a file, which cannot be listed newest first.
+    /// An empty view is the compact one, and an empty order is oldest first. `reset` holds the role, if any, that the
+    /// user lacks to reset the run. It is `None` for an archived run or a file, which cannot be listed newest first.
     pub fn markup(&self) -> Markup {
         let view = match self.params.view.as_str() {
             candidate @ ("full" | "json") => candidate,

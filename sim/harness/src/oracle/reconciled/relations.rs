@@ -423,7 +423,7 @@ impl Check<'_> {
 
     /// Checks that a child is marked and reported as an orphan exactly if its parent has forgotten that it asked for
     /// it. Without the mark the parent would start it a second time, or fail to. With a wrong one, an operator would
-    /// end it.
+    /// end it. The mark may be missing if a client has tried to delete the parent or the child.
     fn check_orphan_mark(&self, child: &RunRows) {
         let details = &child.details;
         let asks_for_it = |parent: &RunRows| {
