@@ -174,6 +174,12 @@ fn the_majority_of_a_fork_takes_no_commit_from_a_deposed_leader() {
     passes(Scenario::Divergence, 144);
 }
 
+/// The rows of this seed are compared while the only replica that has applied an acknowledged entry is away.
+#[test]
+fn a_comparison_does_not_outvote_the_only_sound_replica() {
+    passes(Scenario::Discards, 120);
+}
+
 #[test]
 fn due_times_guards_caches_decisions_and_limits_hold() {
     for scenario in [
