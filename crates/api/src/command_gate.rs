@@ -96,7 +96,7 @@ impl Condition {
             Self::Fenced =>               [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Refuse, Refuse, Run],
             // The keys of a cluster that stays readable must be revocable.
             Self::Superseded =>           [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Refuse, Run,    Run],
-// Stopping the backup is the way out if the bucket stays unreachable.
+            // Stopping the backup is the way out if the bucket stays unreachable.
             Self::LeaseExpired =>         [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
             Self::MetadataBehind =>       [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
             Self::PromotionUnchecked =>   [Entry,  Entry,  Entry,   Entry,  Entry,  Entry,  Entry,  Run,    Run,    Run],

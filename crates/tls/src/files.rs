@@ -48,9 +48,9 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Problem> {
     let path = path.display();
 
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
-// These are the markers of PKCS #8 and of OpenSSL's traditional format.
-let is_encrypted = text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED");
-if is_encrypted {
+        // These are the markers of PKCS #8 and of OpenSSL's traditional format.
+        let is_encrypted = text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED");
+        if is_encrypted {
             format!(
                 "{path} is encrypted with a passphrase, which is not supported; decrypt it: openssl pkey -in {path} \
                  -out NEW.key"

@@ -30,7 +30,7 @@ use crate::{FATAL, delays, draw, trace};
 const END_OF_KEYS: [u8; 8] = [0xff; 8];
 
 thread_local! {
-/// Whether a disk of this thread's run has failed.
+    /// Whether a disk of this thread's run has failed.
     static HAS_FAILED: Cell<bool> = const { Cell::new(false) };
 }
 

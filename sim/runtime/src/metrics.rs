@@ -33,7 +33,7 @@ struct Series(Mutex<Reading>);
 type Process = BTreeMap<Key, Arc<Series>>;
 
 thread_local! {
-/// The processes of each machine, in the order of their starts. The last one is the current one.
+    /// The processes of each machine, in the order of their starts. The last one is the current one.
     static PROCESSES: RefCell<BTreeMap<NodeId, Vec<Process>>> = RefCell::default();
     pub(crate) static TASK_POLLS: Cell<u64> = const { Cell::new(0) };
     pub(crate) static DISK_OPERATIONS: Cell<u64> = const { Cell::new(0) };

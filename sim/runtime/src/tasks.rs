@@ -33,7 +33,7 @@ impl<T> Ends for Held<T> {
 }
 
 thread_local! {
-/// The tasks of this thread's run, including some that have ended.
+    /// The tasks of this thread's run, including some that have ended.
     static TASKS: RefCell<Vec<Weak<dyn Ends>>> = const { RefCell::new(Vec::new()) };
 }
 

@@ -94,8 +94,8 @@ pub(crate) async fn begin<R: Runtime>(node: &Node<R>, drain_ms: u64) -> Result<(
     let fence = node.fence();
     match fence.phase() {
         Phase::Draining | Phase::Fenced | Phase::Superseded => Ok(()),
-// The fence was being lifted. A standby may have been promoted already, so there is no drain: no result may be
-// accepted.
+        // The fence was being lifted. A standby may have been promoted already, so there is no drain: no result may be
+        // accepted.
         Phase::Lifting => node.replace_fence(fence.epoch, in_phase(Phase::Fenced)).await,
         Phase::Open if node.archive_record().is_none_or(|archive| !archive.is_open) => Err(Error::FailedPrecondition(
             "continuous backup is off, so no standby can take over; start it first: mainstay backup start".into(),

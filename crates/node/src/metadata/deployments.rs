@@ -172,7 +172,7 @@ pub(crate) async fn register<R: Runtime>(
 
     match registered.await {
         Ok(Ok(())) => Ok(()),
-// A limit refuses the registration. The delay slows down the worker's retries.
+        // A limit refuses the registration. The delay slows down the worker's retries.
         Ok(Err(error @ Error::ResourceExhausted { .. })) => {
             node.sleep(REFUSAL_DELAY.get()).await;
             Err(error)

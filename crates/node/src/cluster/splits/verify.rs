@@ -210,7 +210,7 @@ impl<R: Runtime> Verifier<'_, R> {
             );
             evidence.raise(Kind::Divergence, target, text, node.now());
 
-// If this fails, `cluster::alarms` retries it and reports the failure.
+            // If this fails, `cluster::alarms` retries it and reports the failure.
             let _persisted = evidence.persist();
         })
         .await;

@@ -117,9 +117,9 @@ fn check_archive(
         findings.remark(ABOUT, format!("the archive: {problem}"));
     } else if lag_ns > ARCHIVE_LAG_MAX_NS {
         findings.remark(
-ABOUT,
-format!("the archive lacks what happened within the last {lag}: see mainstay backup status, and the log of the node that leads"),
-);
+            ABOUT,
+            format!("the archive lacks what happened within the last {lag}: see mainstay backup status, and the log of the node that leads"),
+        );
     }
 }
 

@@ -70,7 +70,7 @@ pub async fn write(path: &Path, evidence: &Evidence<'_>) -> Result<Vec<&'static 
             "the bundle has no metrics, and metrics.txt says why: the server needs --metrics-port, and this command \
              --data-dir or a key with the role cluster:read",
         );
-error.to_string()
+        error.to_string()
     });
     files.push(("metrics.txt", metrics));
     if let Some(text) = log(evidence)? {
