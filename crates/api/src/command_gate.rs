@@ -79,7 +79,8 @@ pub enum Verdict {
 impl Condition {
     /// What becomes of a command of this kind while the condition holds.
     ///
-    /// The columns are the variants of [`CommandKind`], in their order. `Entry` refuses a command only where it enters,
+    /// The columns are the variants of [`CommandKind`], in their order: `Steer` cancels, resets or changes options, and
+    /// `Stop` terminates, deletes or pauses. `Entry` refuses a command only where it enters,
     /// so one that has entered before can finish. `Refuse` makes the leader refuse it too. `Wait` delays it until the
     /// condition ends.
     ///
@@ -94,10 +95,11 @@ impl Condition {
             //                             Call    Work    Dispatch Steer   Stop    Report  Cleanup Archive Access  Upkeep
             Self::Draining =>             [Entry,  Entry,  Refuse,  Entry,  Run,    Run,    Run,    Refuse, Run,    Run],
             Self::Fenced =>               [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Refuse, Refuse, Run],
-            // The keys of a cluster that stays readable must be revocable.
+            // A standby was promoted. The keys of a cluster that stays readable must be revocable.
             Self::Superseded =>           [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Refuse, Run,    Run],
             // Stopping the backup is the way out if the bucket stays unreachable.
             Self::LeaseExpired =>         [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
+            // The node may have missed a fence, or has just started and has not yet looked for a promoted standby.
             Self::MetadataBehind =>       [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
             Self::PromotionUnchecked =>   [Entry,  Entry,  Entry,   Entry,  Entry,  Entry,  Entry,  Run,    Run,    Run],
             // A restored cluster is held until an operator releases it. Operators can already say what must not resume.

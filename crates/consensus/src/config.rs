@@ -86,6 +86,7 @@ impl Default for Config {
             asks_for_commits: true,
             skips_forgotten_terms: true,
             cache_bytes: usize::MAX,
+            // One peer may hold half of the memory for appends that is free, and all of that for snapshots.
             appends: Quota::new(128 << 20, 2),
             snapshots: Quota::new(128 << 20, 1),
         }

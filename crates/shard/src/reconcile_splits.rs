@@ -267,7 +267,8 @@ fn fill_target(groups: &mut [RecoveredShard], split: &SplitRecord) -> Result<(),
     })?;
     copy_rows(&source.shard, &target.shard, split, session)?;
 
-    // Neither time nor sequences may run backwards, and the rows mean what they meant at the source's level.
+    // Neither time nor the sequence numbers of messages between workflows may run backwards, and the rows mean what they
+    // meant at the source's feature level.
     let end = EndArrival {
         session,
         now_ns: source.shard.now()?.max(target.shard.now()?),
@@ -285,7 +286,8 @@ fn fill_target(groups: &mut [RecoveredShard], split: &SplitRecord) -> Result<(),
     })?;
 
     // `end_ns` is the time up to which a shard has what happened in its slots. A frozen source went on with its other
-    // slots, so its time alone says nothing about these. The target's log ends before they were served again.
+    // slots, and may be later than the target, which served these from the hand-over on. What the target did after its
+    // own end is lost, so the earlier of the two times counts.
     let end_ns = if source_slots.has_left_to(split.target) {
         source.end_ns.min(target.end_ns)
     } else {

@@ -57,7 +57,7 @@ fn close(
     Ok(())
 }
 
-/// Closes the run as completed. If it has a cron schedule, the next run begins.
+/// Closes the run as completed. If its cron schedule has another time before the execution deadline, the next run begins.
 pub(super) fn complete(
     completion: &mut Completion<'_, '_>,
     command: &Command,
