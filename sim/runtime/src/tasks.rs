@@ -87,6 +87,28 @@ impl<T> Future for Task<T> {
     }
 }
 
+/// A future that is no [`Task`], and needs the same protection: it is leaked if madsim drops it from a timer.
+pub(crate) struct DroppedOnlyInTasks<F>(Option<Pin<Box<F>>>);
+
+impl<F> DroppedOnlyInTasks<F> {
+    pub fn new(future: Pin<Box<F>>) -> Self {
+        Self(Some(future))
+    }
+
+    pub fn as_pinned(&mut self) -> Pin<&mut F> {
+        let future = self.0.as_mut().expect("only `drop` takes the future");
+        future.as_mut()
+    }
+}
+
+impl<F> Drop for DroppedOnlyInTasks<F> {
+    fn drop(&mut self) {
+        if world::is_between_tasks() {
+            std::mem::forget(self.0.take());
+        }
+    }
+}
+
 /// Ends all tasks of this thread's run.
 pub(crate) fn end_all() {
     for task in TASKS.take().iter().filter_map(Weak::upgrade) {

@@ -24,6 +24,7 @@ use std::time::Duration;
 use madsim::task::NodeId;
 use mainstay_base::Prng;
 
+use crate::tasks::DroppedOnlyInTasks;
 use crate::{Sleep, trace};
 pub use places::Places;
 use record::Intervals;
@@ -229,10 +230,13 @@ fn begin_blocking_delay(rows: u64) -> Duration {
 }
 
 /// Subjects a future to the delays although it is not spawned through the runtime, such as the main task of a process.
-pub async fn delayed<F: Future>(future: F) -> F::Output {
-    let mut gate = Gate::new(std::any::type_name::<F>());
-    let mut future = Box::pin(future);
-    poll_fn(|context| gate.poll(context, future.as_mut())).await
+pub fn delayed<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let mut future = DroppedOnlyInTasks::new(Box::pin(future));
+
+    async move {
+        let mut gate = Gate::new(std::any::type_name::<F>());
+        poll_fn(|context| gate.poll(context, future.as_pinned())).await
+    }
 }
 
 /// Stands between the executor and the future of one task, and decides when a poll gets through.

@@ -256,3 +256,48 @@ fn a_node_that_stops_itself_dies_alone_and_comes_back() {
     assert_eq!(outcome.fatals.len(), 1);
     assert_eq!(outcome.fatals[0].reason, "the disk is gone");
 }
+
+/// madsim restarts a node some seconds after its stop, also if it was started and paused meanwhile.
+#[test]
+fn a_paused_process_is_restarted_without_running_destructors_that_need_a_clock() {
+    struct ReadsClock;
+    impl Drop for ReadsClock {
+        fn drop(&mut self) {
+            SimRuntime::wall_clock();
+        }
+    }
+
+    let outcome = run(&Settings::new(1), || async {
+        let starts = Arc::new(std::sync::atomic::AtomicU64::new(0));
+        let counter = starts.clone();
+        let process = move || {
+            let start = counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            mainstay_sim_runtime::delays::delayed(async move {
+                if start == 0 {
+                    SimRuntime::fatal("the disk is gone");
+                }
+                if start == 1 {
+                    let _held = ReadsClock;
+                    loop {
+                        SimRuntime::sleep(Duration::from_millis(10)).await;
+                    }
+                }
+            })
+        };
+        let handle = Handle::current();
+        let node = handle
+            .create_node()
+            .restart_on_panic_matching(mainstay_sim_runtime::FATAL)
+            .init(process)
+            .build();
+
+        SimRuntime::sleep(Duration::from_millis(50)).await;
+        handle.restart(node.id());
+        SimRuntime::sleep(Duration::from_millis(50)).await;
+        handle.pause(node.id());
+        SimRuntime::sleep(Duration::from_secs(20)).await;
+        starts.load(std::sync::atomic::Ordering::Relaxed)
+    });
+
+    assert_eq!(outcome.result, Ok(3));
+}
