@@ -182,8 +182,8 @@ mod tests {
             (3_661 * SECOND, "1h 01m"),
             (90_000 * SECOND, "1d 01h"),
         ];
-        for (nanos, sentence_case) in spans.into_iter().chain(longer) {
-            assert_eq!(span(nanos), sentence_case);
+        for (nanos, words) in spans.into_iter().chain(longer) {
+            assert_eq!(span(nanos), words);
         }
     }
 

@@ -161,7 +161,7 @@ pub fn typed(text: &str) -> Option<Payloads> {
 mod tests {
     use super::*;
 
-    fn run_ref(encoding: &str, data: &[u8]) -> PayloadView {
+    fn shown(encoding: &str, data: &[u8]) -> PayloadView {
         let metadata = [("encoding".to_owned(), encoding.to_owned().into())].into();
         of(&Payload {
             metadata,
@@ -172,20 +172,20 @@ mod tests {
 
     #[test]
     fn each_encoding_is_read() {
-        assert_eq!(run_ref("binary/null", b""), PayloadView::Null);
+        assert_eq!(shown("binary/null", b""), PayloadView::Null);
         assert_eq!(
-            run_ref("json/plain", b"{\"a\":[1]}"),
+            shown("json/plain", b"{\"a\":[1]}"),
             PayloadView::Json("{\n  \"a\": [\n    1\n  ]\n}".into())
         );
         assert_eq!(
-            run_ref("json/plain", b"{broken"),
+            shown("json/plain", b"{broken"),
             PayloadView::Text("{broken".into())
         );
         assert_eq!(
-            run_ref("binary/plain", &[0, 255]),
+            shown("binary/plain", &[0, 255]),
             PayloadView::Bytes("AP8=".into(), 2)
         );
-        let PayloadView::Encoded(name, json) = run_ref("binary/encrypted", b"x") else {
+        let PayloadView::Encoded(name, json) = shown("binary/encrypted", b"x") else {
             panic!("encoded")
         };
         assert_eq!(
@@ -199,18 +199,18 @@ mod tests {
 
     #[test]
     fn hostile_payloads_are_escaped_and_cut() {
-        let page = run_ref("json/plain", br#""<script>alert(1)</script>""#)
+        let page = shown("json/plain", br#""<script>alert(1)</script>""#)
             .markup()
             .into_string();
         assert!(
             !page.contains("<script>") && page.contains("&lt;script&gt;"),
             "{page}"
         );
-        let quoted = run_ref("x\" onmouseover=\"alert(1)", b"x")
+        let quoted = shown("x\" onmouseover=\"alert(1)", b"x")
             .markup()
             .into_string();
         assert!(!quoted.contains("\" onmouseover"), "{quoted}");
-        let long = run_ref("binary/plain", "ü".repeat(SHOWN_MAX_BYTES).as_bytes())
+        let long = shown("binary/plain", "ü".repeat(SHOWN_MAX_BYTES).as_bytes())
             .markup()
             .into_string();
         assert!(long.len() < 2 * SHOWN_MAX_BYTES && long.contains("more bytes"));
