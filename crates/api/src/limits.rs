@@ -1,8 +1,8 @@
 //! The limits that log entries carry, so that every replica applies an entry under the same ones. A field of 0 means the default.
 
-use mainstay_base::Limits;
+use mainstay_base::{Limits, RunLimits, features};
 
-use crate::log::{Entry, SuggestFrom};
+use crate::log::{ConfiguredLimits, Entry, SuggestFrom};
 
 /// `value` if it is positive, and else `default`.
 fn or_default<T: Default + PartialEq + PartialOrd>(value: T, default: T) -> T {
@@ -20,6 +20,57 @@ impl From<&SuggestFrom> for Limits {
     }
 }
 
+impl ConfiguredLimits {
+    /// Those of `limits` that differ from their defaults. None if there are none, so that an entry spends no bytes on them.
+    fn of(limits: &Limits) -> Option<Self> {
+        let default = Limits::default();
+        let if_set = |value: u32, default: u32| if value == default { 0 } else { value };
+
+        let configured = Self {
+            memo_size: if_set(limits.run.memo_size, default.run.memo_size),
+            id_length: if_set(limits.run.id_length, default.run.id_length),
+            history_count: if_set(limits.run.history_count, default.run.history_count),
+            pending_activities: if_set(
+                limits.run.pending_activities,
+                default.run.pending_activities,
+            ),
+            pending_children: if_set(limits.run.pending_children, default.run.pending_children),
+            pending_signals: if_set(limits.run.pending_signals, default.run.pending_signals),
+            pending_cancels: if_set(limits.run.pending_cancels, default.run.pending_cancels),
+            signals: if_set(limits.run.signals, default.run.signals),
+            updates_in_flight: if_set(limits.run.updates_in_flight, default.run.updates_in_flight),
+            updates: if_set(limits.run.updates, default.run.updates),
+            attribute_count: if_set(limits.attribute_count, default.attribute_count),
+            attribute_size: if_set(limits.attribute_size, default.attribute_size),
+            attributes_size: if_set(limits.attributes_size, default.attributes_size),
+        };
+        (configured != Self::default()).then_some(configured)
+    }
+
+    /// `limits`, with these in place of its own where they are set.
+    fn applied_to(&self, limits: Limits) -> Limits {
+        let run = RunLimits {
+            memo_size: or_default(self.memo_size, limits.run.memo_size),
+            id_length: or_default(self.id_length, limits.run.id_length),
+            history_count: or_default(self.history_count, limits.run.history_count),
+            pending_activities: or_default(self.pending_activities, limits.run.pending_activities),
+            pending_children: or_default(self.pending_children, limits.run.pending_children),
+            pending_signals: or_default(self.pending_signals, limits.run.pending_signals),
+            pending_cancels: or_default(self.pending_cancels, limits.run.pending_cancels),
+            signals: or_default(self.signals, limits.run.signals),
+            updates_in_flight: or_default(self.updates_in_flight, limits.run.updates_in_flight),
+            updates: or_default(self.updates, limits.run.updates),
+        };
+        Limits {
+            run,
+            attribute_count: or_default(self.attribute_count, limits.attribute_count),
+            attribute_size: or_default(self.attribute_size, limits.attribute_size),
+            attributes_size: or_default(self.attributes_size, limits.attributes_size),
+            ..limits
+        }
+    }
+}
+
 impl Entry {
     /// The limits under which the entry is applied.
     #[must_use]
@@ -29,7 +80,7 @@ impl Entry {
             .as_ref()
             .map(Limits::from)
             .unwrap_or_default();
-        Limits {
+        let limits = Limits {
             blob_size: or_default(self.blob_size_max, suggest.blob_size),
             transaction_size: self.transaction_size_max,
             history_size: or_default(self.history_size_max, suggest.history_size),
@@ -37,6 +88,11 @@ impl Entry {
             operation_timeout_ns: self.operation_timeout_ns,
             session_skips: self.session_skips,
             ..suggest
+        };
+
+        match &self.configured_limits {
+            Some(configured) => configured.applied_to(limits),
+            None => limits,
         }
     }
 
@@ -74,6 +130,11 @@ impl Entry {
         self.operation_timeout_ns = limits.operation_timeout_ns;
         self.session_skips = limits.session_skips;
         self.history_size_max = zero_if_default(limits.history_size, default.history_size);
+
+        // Earlier levels obey the limits of search attributes too, but only in the frontend.
+        if self.version >= features::CONFIGURED_RUN_LIMITS {
+            self.configured_limits = ConfiguredLimits::of(limits);
+        }
         self
     }
 }

@@ -249,6 +249,18 @@ pub const GRANTS_END_WITH_NAMESPACES: u32 = 5;
 /// A login link that was made with an API key, and its session, end when the key's secret is rotated out.
 pub const LINKS_END_WITH_SECRETS: u32 = 5;
 
+/// Log entries carry the limits of a run (`Limits::run`) and those of search attributes, as an operator has set them.
+pub const CONFIGURED_RUN_LIMITS: u32 = 5;
+
+/// Commands of workers, imports and migrations meet the limits that requests of clients meet.
+pub const LIMITS_ON_EVERY_WAY_IN: u32 = 5;
+
+/// A search attribute of any type may hold a list, and filters find each of its items.
+pub const LISTS_IN_ANY_ATTRIBUTE: u32 = 5;
+
+/// The fields that Temporal's API gained for server 1.33 are stored and obeyed.
+pub const API_1_33: u32 = 5;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 5] = [
     (1, "0.1.0"),

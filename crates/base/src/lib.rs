@@ -29,7 +29,7 @@ pub use entity_kind::EntityKind;
 pub use failpoint::Failpoint;
 pub use id::RunId;
 pub use knob::Knob;
-pub use limits::{Limits, NamespaceLimits};
+pub use limits::{Limits, NamespaceLimits, RunLimits};
 pub use live::Live;
 pub use prng::Prng;
 pub use reason::Reason;

@@ -41,6 +41,50 @@ pub struct Limits {
     pub operation_timeout_ns: i64,
     /// Skips of a session of time skipping that names no number.
     pub session_skips: i32,
+    /// What one run may hold.
+    pub run: RunLimits,
+}
+
+/// The limits of one workflow run that an operator can set, by Temporal's keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RunLimits {
+    /// Bytes of a memo.
+    pub memo_size: u32,
+    /// Bytes of an id or a name.
+    pub id_length: u32,
+    /// Events of a run before the server terminates it.
+    pub history_count: u32,
+    /// Activities that are scheduled and not closed.
+    pub pending_activities: u32,
+    /// Child workflows that are initiated and not closed.
+    pub pending_children: u32,
+    /// Signals to other workflows that are not yet delivered.
+    pub pending_signals: u32,
+    /// Requests to cancel other workflows that are not yet delivered.
+    pub pending_cancels: u32,
+    /// Signals that a run accepts in its life.
+    pub signals: u32,
+    /// Updates that are admitted and not completed.
+    pub updates_in_flight: u32,
+    /// Updates that a run accepts in its life.
+    pub updates: u32,
+}
+
+impl Default for RunLimits {
+    fn default() -> Self {
+        Self {
+            memo_size: MEMO_SIZE_MAX as u32,
+            id_length: ID_LENGTH_MAX as u32,
+            history_count: HISTORY_COUNT_MAX as u32,
+            pending_activities: PENDING_MAX as u32,
+            pending_children: PENDING_MAX as u32,
+            pending_signals: PENDING_MAX as u32,
+            pending_cancels: PENDING_MAX as u32,
+            signals: SIGNALS_MAX as u32,
+            updates_in_flight: UPDATES_IN_FLIGHT_MAX as u32,
+            updates: UPDATES_MAX as u32,
+        }
+    }
 }
 
 impl Default for Limits {
@@ -62,6 +106,7 @@ impl Default for Limits {
             task_timeout_ns: 0,
             operation_timeout_ns: 0,
             session_skips: 0,
+            run: RunLimits::default(),
         }
     }
 }
@@ -70,6 +115,10 @@ impl Limits {
     /// The limits in force at a feature level: those that the level cannot configure yet are reset.
     #[must_use]
     pub fn at_level(mut self, level: u32) -> Self {
+        if level < features::CONFIGURED_RUN_LIMITS {
+            self.run = RunLimits::default();
+        }
+
         // 0 selects the built-in default.
         if level < features::CONFIGURED_DEFAULTS {
             self.task_timeout_ns = 0;

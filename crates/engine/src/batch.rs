@@ -73,6 +73,13 @@ impl Job {
                 (Type::TerminateActivity, &op.identity)
             }
             Some(Operation::DeleteActivitiesOperation(_)) => (Type::DeleteActivity, ""),
+            Some(Operation::CancelNexusOperationsOperation(op)) => {
+                (Type::CancelNexusOperation, &op.identity)
+            }
+            Some(Operation::TerminateNexusOperationsOperation(op)) => {
+                (Type::TerminateNexusOperation, &op.identity)
+            }
+            Some(Operation::DeleteNexusOperationsOperation(_)) => (Type::DeleteNexusOperation, ""),
         }
     }
 

@@ -256,6 +256,7 @@ impl Migration {
         }
 
         let request = api::UpdateTaskQueueConfigRequest {
+            update_queue_concurrency_limit: None,
             namespace: self.target.namespace.clone(),
             identity: IDENTITY.into(),
             task_queue: name.clone(),

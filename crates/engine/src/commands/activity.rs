@@ -107,6 +107,7 @@ fn scheduled_attributes(
         priority: attributes.priority.clone(),
         use_workflow_build_id: attributes.use_workflow_build_id
             && completion.tx.has(features::FAITHFUL_DETAILS),
+        session_options: None,
     }
 }
 

@@ -174,6 +174,11 @@ pub fn description(
     };
 
     let info = ActivityExecutionInfo {
+        propagated_nexus_serialization_context: None,
+        eager_execution_accepted: false,
+        started_by_principal: None,
+        closed_by_principal: None,
+        last_worker_principal: None,
         activity_id: activity.activity_id,
         run_id: record.run_id.clone(),
         activity_type: Some(ActivityType {

@@ -40,6 +40,7 @@ pub(crate) fn start(
                 run_id,
                 started,
                 link,
+                eager_activity_task: None,
             },
         ))
     };

@@ -97,6 +97,9 @@ fn name_of(operation: &Operation) -> &'static str {
         Operation::CancelActivitiesOperation(_) => "CancelActivities",
         Operation::TerminateActivitiesOperation(_) => "TerminateActivities",
         Operation::DeleteActivitiesOperation(_) => "DeleteActivities",
+        Operation::CancelNexusOperationsOperation(_) => "CancelNexusOperations",
+        Operation::TerminateNexusOperationsOperation(_) => "TerminateNexusOperations",
+        Operation::DeleteNexusOperationsOperation(_) => "DeleteNexusOperations",
     }
 }
 
@@ -147,6 +150,11 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
         Operation::CancelActivitiesOperation(o) => standalone_activity::change("", &o.identity),
         Operation::TerminateActivitiesOperation(o) => standalone_activity::change("", &o.identity),
         Operation::DeleteActivitiesOperation(_) => Ok(()),
+        Operation::CancelNexusOperationsOperation(_)
+        | Operation::TerminateNexusOperationsOperation(_)
+        | Operation::DeleteNexusOperationsOperation(_) => {
+            Err(invalid("batch jobs for Nexus operations are not supported"))
+        }
     }
 }
 

@@ -222,6 +222,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             Stage::Closed
         };
         Ok(PollNexusOperationExecutionResponse {
+            propagated_nexus_serialization_context: None,
             run_id: record.run_id,
             wait_stage: stage as i32,
             operation_token: record

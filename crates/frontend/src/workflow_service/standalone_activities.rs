@@ -208,7 +208,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let DescribeActivityExecutionResponse {
             run_id, outcome, ..
         } = description(record, options).map_err(unreadable)?;
-        Ok(PollActivityExecutionResponse { run_id, outcome })
+        Ok(PollActivityExecutionResponse {
+            propagated_nexus_serialization_context: None,
+            run_id,
+            outcome,
+        })
     }
 
     pub(super) async fn request_cancel_activity_execution(

@@ -138,6 +138,7 @@ pub(crate) async fn await_known_update<R: Runtime>(
         .map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
     let progress = await_update(node, &awaited, stage, deadline, wait_limit.is_callers).await?;
     Ok(api::PollWorkflowExecutionUpdateResponse {
+        propagated_nexus_serialization_context: None,
         outcome: progress.outcome,
         stage: progress.stage as i32,
         update_ref: Some(reference_to(&awaited)),
@@ -491,6 +492,7 @@ pub(crate) fn update_response(
         _ => None,
     };
     api::UpdateWorkflowExecutionResponse {
+        propagated_nexus_serialization_context: None,
         update_ref: Some(reference_to(awaited)),
         outcome: progress.outcome,
         stage: progress.stage as i32,

@@ -265,6 +265,9 @@ fn batch_operation(operation: &Operation) -> &'static str {
         Operation::CancelActivitiesOperation(_) => "cancel activities",
         Operation::TerminateActivitiesOperation(_) => "terminate activities",
         Operation::DeleteActivitiesOperation(_) => "delete activities",
+        Operation::CancelNexusOperationsOperation(_) => "cancel Nexus operations",
+        Operation::TerminateNexusOperationsOperation(_) => "terminate Nexus operations",
+        Operation::DeleteNexusOperationsOperation(_) => "delete Nexus operations",
     }
 }
 

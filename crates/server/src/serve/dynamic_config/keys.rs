@@ -543,6 +543,24 @@ pub const KEYS: &[Key] = &[
         4,
         by_other_name,
     ),
+    key(
+        "history.maxInFlightUpdates",
+        Namespace,
+        5,
+        |config, key, value| {
+            config.limits.run.updates_in_flight = config.limit(key, value, 1_000)?;
+            Ok(())
+        },
+    ),
+    key(
+        "history.maxTotalUpdates",
+        Namespace,
+        5,
+        |config, key, value| {
+            config.limits.run.updates = config.limit(key, value, 20_000)?;
+            Ok(())
+        },
+    ),
 ];
 
 /// Settings with two names, as pairs of an alias and the canonical name.
