@@ -284,4 +284,4 @@ def test_an_import_stops_at_its_limits(tmp_path: Path) -> None:
     file.write_text("[" + ",".join([event] * 30) + ',{"unknown":1}]')
     assert "event 24 exceeds the limit of 25165824 bytes" in refused(mainstay("workflow", "import", file))
     file.write_text("[" + ",".join("1" * 1_000_000) + "]")
-    assert "more than 51200 events, which is the limit" in refused(mainstay("workflow", "import", file))
+    assert "more than 200000 events, which is the limit" in refused(mainstay("workflow", "import", file))

@@ -2,7 +2,7 @@
 
 use mainstay_base::{Limits, RunLimits, features};
 
-use crate::log::{ConfiguredLimits, Entry, SuggestFrom};
+use crate::log::{ConfiguredLimits, Entry, ReceiverLimits, SuggestFrom};
 
 /// `value` if it is positive, and else `default`.
 fn or_default<T: Default + PartialEq + PartialOrd>(value: T, default: T) -> T {
@@ -68,6 +68,36 @@ impl ConfiguredLimits {
             attributes_size: or_default(self.attributes_size, limits.attributes_size),
             ..limits
         }
+    }
+}
+
+impl ReceiverLimits {
+    /// The part of a namespace's limits that the receiver of a message can meet.
+    #[must_use]
+    pub fn new(namespace_id: &str, limits: &Limits) -> Self {
+        Self {
+            namespace_id: namespace_id.to_owned(),
+            configured: ConfiguredLimits::of(limits),
+            blob_size: limits.blob_size,
+            history_size: limits.history_size,
+        }
+    }
+
+    /// The limits of an entry, with those of this namespace in their place.
+    #[must_use]
+    pub fn applied_to(&self, of_entry: Limits) -> Limits {
+        // A configured limit of 0 means the default, whatever the entry has.
+        let default = Limits::default();
+        let limits = Limits {
+            blob_size: or_default(self.blob_size, default.blob_size),
+            history_size: or_default(self.history_size, default.history_size),
+            attribute_count: default.attribute_count,
+            attribute_size: default.attribute_size,
+            attributes_size: default.attributes_size,
+            run: default.run,
+            ..of_entry
+        };
+        self.configured.unwrap_or_default().applied_to(limits)
     }
 }
 

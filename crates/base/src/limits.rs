@@ -87,6 +87,51 @@ impl Default for RunLimits {
     }
 }
 
+impl RunLimits {
+    /// The highest values that an operator can set. `benches/run_limits.py` measures the server at each.
+    pub const CEILINGS: Self = Self {
+        memo_size: MEMO_SIZE_CEILING,
+        id_length: ID_LENGTH_CEILING,
+        history_count: HISTORY_COUNT_CEILING,
+        pending_activities: PENDING_CEILING,
+        pending_children: PENDING_CEILING,
+        pending_signals: PENDING_CEILING,
+        pending_cancels: PENDING_CEILING,
+        signals: SIGNALS_CEILING,
+        updates_in_flight: UPDATES_IN_FLIGHT_CEILING,
+        updates: UPDATES_CEILING,
+    };
+
+    /// The number of updates from which a worker is told to continue as new.
+    #[must_use]
+    pub fn updates_suggest(&self) -> u64 {
+        (u64::from(self.updates) * UPDATES_SUGGEST_PERCENT).div_ceil(100)
+    }
+
+    /// The longest name of a new thing that outlives a run: a task queue, a schedule, a batch job, or a standalone activity or
+    /// operation. It can be lowered but not raised, so that calls still reach all of them after a raised limit is taken back.
+    #[must_use]
+    pub fn lasting_id_length(&self) -> usize {
+        ID_LENGTH_MAX.min(self.id_length as usize)
+    }
+
+    /// Whether any of these limits is above its default.
+    #[must_use]
+    pub fn is_any_raised(&self) -> bool {
+        let default = Self::default();
+        self.memo_size > default.memo_size
+            || self.id_length > default.id_length
+            || self.history_count > default.history_count
+            || self.pending_activities > default.pending_activities
+            || self.pending_children > default.pending_children
+            || self.pending_signals > default.pending_signals
+            || self.pending_cancels > default.pending_cancels
+            || self.signals > default.signals
+            || self.updates_in_flight > default.updates_in_flight
+            || self.updates > default.updates
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {
@@ -249,8 +294,8 @@ pub const FAILURE_DEPTH_MAX: usize = 64;
 pub const NESTING_MAX: usize = 32;
 /// Elements of one repeated field or map in a request. An empty element takes two bytes on the wire and up to a kilobyte decoded.
 pub const REPEATED_MAX: usize = 10_000;
-/// The same for the commands of a workflow task, the executions of a batch job, and the events of an import.
-pub const LONG_REPEATED_MAX: usize = HISTORY_COUNT_MAX as usize;
+/// The same for the commands of a workflow task, and the executions of a batch job.
+pub const LONG_REPEATED_MAX: usize = 51_200;
 /// Elements of all repeated fields and maps in a request together.
 pub const REQUEST_ELEMENTS_MAX: usize = 200_000;
 /// The same for JSON, whose elements take more memory on their way to protobuf.
@@ -263,6 +308,8 @@ pub const FILTER_OPERATORS_MAX: usize = 5_000;
 pub const NAMESPACE_SIZE_MAX: usize = 256 << 10;
 /// Cron lines, calendars and intervals of one schedule together, and backfills of one request.
 pub const SCHEDULE_RULES_MAX: usize = 1_000;
+/// Longest note with which a schedule is paused or unpaused, in bytes.
+pub const PAUSE_NOTE_LENGTH_MAX: usize = 1_000;
 /// Largest heartbeat of a worker, in bytes.
 pub const WORKER_HEARTBEAT_SIZE_MAX: usize = 64 << 10;
 /// Bytes after which a page of a list ends early, so that a client with gRPC's default limit can read it.
@@ -279,10 +326,16 @@ pub const COMMAND_SIZE_MAX: usize = 18 << 20;
 pub const DESCRIBED_DETAILS_SIZE_MAX: usize = 32 << 20;
 /// Largest memo, in bytes.
 pub const MEMO_SIZE_MAX: usize = 2 << 20;
-/// Longest id or name, in characters.
+/// The most that an operator can allow instead.
+pub const MEMO_SIZE_CEILING: u32 = 3 << 20;
+/// Longest id or name, in bytes.
 pub const ID_LENGTH_MAX: usize = 1_000;
+/// The most that an operator can allow instead.
+pub const ID_LENGTH_CEILING: u32 = 2_048;
 /// Events of one run before the server terminates it.
 pub const HISTORY_COUNT_MAX: i64 = 51_200;
+/// The most that an operator can allow instead.
+pub const HISTORY_COUNT_CEILING: u32 = 200_000;
 /// Bytes of history of one run before the server terminates it.
 pub const HISTORY_SIZE_MAX: i64 = 50 << 20;
 /// The most that an operator can allow instead.
@@ -305,6 +358,8 @@ pub const HISTORY_SIZE_SUGGEST: i64 = 4 << 20;
 pub const HISTORY_PAGE_MAX: usize = 256;
 /// Pending activities, children, external signals or external cancels of one run, each.
 pub const PENDING_MAX: usize = 2_000;
+/// The most that an operator can allow instead.
+pub const PENDING_CEILING: u32 = 10_000;
 /// A started task is not timed out sooner, however short its start-to-close or heartbeat timeout, in nanoseconds.
 pub const ATTEMPT_TIME_MIN_NS: i64 = 1_000_000_000;
 /// Priorities of tasks.
@@ -319,23 +374,31 @@ const DETAILS_SIZE_MAX: u32 = 20_000;
 const BATCH_JOBS_MAX: u32 = 1;
 /// Signals that one run accepts.
 pub const SIGNALS_MAX: i64 = 10_000;
+/// The most that an operator can allow instead.
+pub const SIGNALS_CEILING: u32 = 50_000;
 /// Events buffered behind a started workflow task.
 pub const BUFFERED_EVENTS_MAX: usize = 100;
 /// Bytes of events buffered behind a started workflow task.
 pub const BUFFERED_BYTES_MAX: usize = 2 << 20;
 /// Updates of one run that are admitted and not completed.
 pub const UPDATES_IN_FLIGHT_MAX: usize = 10;
+/// The most that an operator can allow instead.
+pub const UPDATES_IN_FLIGHT_CEILING: u32 = 1_000;
 /// Bytes of the requests of a run's updates in flight.
 pub const UPDATES_IN_FLIGHT_BYTES_MAX: usize = 20 << 20;
 /// Updates that one run accepts in its life.
 pub const UPDATES_MAX: usize = 2_000;
-/// Updates from which a worker is told to continue as new.
-pub const UPDATES_SUGGEST: usize = 1_800;
+/// The most that an operator can allow instead.
+pub const UPDATES_CEILING: u32 = 20_000;
+/// The share of those from which a worker is told to continue as new, in percent.
+pub const UPDATES_SUGGEST_PERCENT: u64 = 90;
 /// Events that a worker may have seen with a speculative workflow task that is dropped, if it says that it can go back.
 pub const SPECULATIVE_EVENTS_MAX: i64 = 10;
 
-/// Pending Nexus operations of one run, unless an operator sets another number, up to [`PENDING_MAX`].
+/// Pending Nexus operations of one run.
 pub const NEXUS_OPERATIONS_MAX: u32 = 30;
+/// The most that an operator can allow instead.
+pub const NEXUS_OPERATIONS_CEILING: u32 = 2_000;
 /// Nexus endpoints of a cluster. Every node has all of them in memory.
 pub const NEXUS_ENDPOINTS_MAX: usize = 5_000;
 /// Bytes of the keys and values of an operation's or a callback's header.
@@ -363,7 +426,12 @@ pub const LINKS_MAX: usize = 10;
 /// Largest link, in bytes.
 pub const LINK_SIZE_MAX: usize = 4_000;
 
-const _: () = assert!(UPDATES_SUGGEST < UPDATES_MAX);
+// A memo fits into a request, and into a response that a client with gRPC's default limit can read.
+const _: () = assert!((MEMO_SIZE_CEILING as usize) < GRPC_MESSAGE_SIZE_MAX);
+// A link names a namespace and a workflow.
+const _: () = assert!(ID_LENGTH_MAX + (ID_LENGTH_CEILING as usize) < LINK_SIZE_MAX);
+// The longest history can be imported.
+const _: () = assert!(HISTORY_COUNT_CEILING as usize <= REQUEST_ELEMENTS_MAX);
 const _: () = assert!(BLOB_SIZE_MAX < GRPC_MESSAGE_SIZE_MAX);
 const _: () = assert!(HISTORY_COUNT_SUGGEST < HISTORY_COUNT_MAX);
 const _: () = assert!(HISTORY_SIZE_SUGGEST < HISTORY_SIZE_MAX);

@@ -15,7 +15,7 @@ use crate::state::convert::nanos;
 /// The prefix of the server's own task queue names.
 pub const RESERVED_QUEUE_PREFIX: &str = "/_sys/";
 /// Longest fairness key, in bytes.
-const FAIRNESS_KEY_MAX: usize = 64;
+pub(crate) const FAIRNESS_KEY_MAX: usize = 64;
 /// Headers of a Nexus request that only a server may set.
 const RESERVED_NEXUS_HEADERS: [&str; 6] = [
     "request-timeout",
@@ -211,15 +211,19 @@ pub fn nexus_header(
         header.insert(lower, value.clone());
     }
 
-    let size: usize = header
-        .iter()
-        .map(|(key, value)| key.len() + value.len())
-        .sum();
-    if size > NEXUS_HEADER_SIZE_MAX {
+    if header_size(&header) > NEXUS_HEADER_SIZE_MAX {
         Err(HeaderProblem::TooLarge)
     } else {
         Ok(header)
     }
+}
+
+/// The bytes of a Nexus header that count against its limit.
+pub(crate) fn header_size(header: &BTreeMap<String, String>) -> usize {
+    header
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum()
 }
 
 /// The error text for a namespace that calls a Nexus endpoint which does not list it among its callers.

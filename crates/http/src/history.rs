@@ -12,7 +12,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse,
 };
 use mainstay_base::escape::printable_json;
-use mainstay_base::limits::{HISTORY_COUNT_MAX, IMPORT_SIZE_MAX};
+use mainstay_base::limits::{HISTORY_COUNT_CEILING, IMPORT_SIZE_MAX};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor};
 use serde::Deserialize;
@@ -238,7 +238,7 @@ impl Events {
             .filter(|name| !name.is_empty());
 
         // `waiting` has the events that were buffered behind a workflow task. They follow those of the history.
-        let max = HISTORY_COUNT_MAX as usize;
+        let max = HISTORY_COUNT_CEILING as usize;
         let mut raw_events = Vec::new();
         for list in [Some(events), waiting].into_iter().flatten() {
             raw_events.extend(json::elements(list, max).ok_or(NO_EVENTS)?);

@@ -10,9 +10,9 @@ use mainstay_api::temporal::enums::v1::{ParentClosePolicy, WorkflowExecutionStat
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_api::temporal::workflow::v1::{WorkflowExecutionExtendedInfo, WorkflowExecutionInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::limits::IMPORT_SIZE_MAX;
+use mainstay_base::limits::{BLOB_SIZE_CEILING, IMPORT_SIZE_MAX};
 use mainstay_base::sync::lock;
-use mainstay_base::{Knob, Reason, sometimes};
+use mainstay_base::{Knob, Limits, Reason, RunLimits, features, sometimes};
 use prost::Message;
 use tonic::Code;
 
@@ -344,6 +344,26 @@ impl Migration {
         Ok(Outcome::Done { is_new_workflow })
     }
 
+    /// Why the target would refuse a copy, whatever its settings. A run that is above a limit which can be raised only gets
+    /// a warning, since the target's settings are not known here.
+    fn check_without_target(&self, id: &str, copy: &RunCopy) -> Option<String> {
+        let problem_by_default = mainstay_engine::check_copy(id, copy).err()?;
+
+        let highest = Limits {
+            blob_size: BLOB_SIZE_CEILING as u64,
+            run: RunLimits::CEILINGS,
+            ..Limits::default()
+        };
+        if let Err(problem) = mainstay_engine::check_copy_under(id, copy, highest, features::NEWEST)
+        {
+            return Some(problem.to_string());
+        }
+
+        let remedy = "raise that limit at the target, if it still has its default";
+        self.warn("workflow", id, &problem_by_default.to_string(), remedy);
+        None
+    }
+
     /// Removes a copy from the target, if there is one.
     async fn remove(&self, copy: Option<&Run>) -> Result<Outcome> {
         if let Some(copy) = copy {
@@ -405,9 +425,7 @@ impl Migration {
         // text.
         let is_only_checked = self.options.is_dry_run || exact.encoded_len() > IMPORT_SIZE_MAX;
         let problem = if is_only_checked {
-            mainstay_engine::check_copy(id, &exact)
-                .err()
-                .map(|error| error.to_string())
+            self.check_without_target(id, &exact)
         } else {
             match self.import(id, Change::Run(exact)).await {
                 Ok(()) => {

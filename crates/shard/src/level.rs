@@ -73,6 +73,12 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         });
     }
 
+    if level < features::CONFIGURED_RUN_LIMITS
+        && let Some(Op::DeliverMessages(delivery)) = &mut command.op
+    {
+        delivery.receiver_limits.clear();
+    }
+
     if level < features::CONDITIONAL_MEMBER_CHANGES
         && let Some(Op::PutMember(put)) = &mut command.op
     {

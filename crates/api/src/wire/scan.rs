@@ -3,8 +3,8 @@
 //! `Failure.cause` is walked in a loop. The schema's other cycles, such as the failures of Nexus, are refused beyond [`NESTING_MAX`].
 
 use mainstay_base::limits::{
-    FAILURE_DEPTH_MAX, LONG_REPEATED_MAX, NESTING_MAX, REPEATED_MAX, REQUEST_ELEMENTS_MAX,
-    STRING_SIZE_MAX,
+    FAILURE_DEPTH_MAX, HISTORY_COUNT_CEILING, LONG_REPEATED_MAX, NESTING_MAX, REPEATED_MAX,
+    REQUEST_ELEMENTS_MAX, STRING_SIZE_MAX,
 };
 use prost::encoding::WireType;
 
@@ -16,7 +16,7 @@ use super::schema::{Field, Kind, Schema};
 pub(super) const FIELDS_MAX: usize = 128;
 
 /// Repeated fields that users fill with more than [`REPEATED_MAX`] elements.
-const LONG_REPEATED: [&str; 4] = ["commands", "events", "executions", "target_executions"];
+const LONG_REPEATED: [&str; 3] = ["commands", "executions", "target_executions"];
 /// Strings that the blob size limit applies to. A worker that is refused one would only send it again, so they are cut or fail its task.
 const BLOB_STRINGS: [&str; 4] = ["control", "error_message", "message", "stack_trace"];
 
@@ -30,7 +30,10 @@ const VALUE: u32 = 2;
 /// How many elements the repeated field of this name may have.
 #[must_use]
 pub fn repeated_max(field: &str) -> usize {
-    if LONG_REPEATED.contains(&field) {
+    if field == "events" {
+        // The namespace's own limit is checked when the history is imported.
+        HISTORY_COUNT_CEILING as usize
+    } else if LONG_REPEATED.contains(&field) {
         LONG_REPEATED_MAX
     } else {
         REPEATED_MAX
@@ -167,7 +170,7 @@ impl Scan {
         bytes: &[u8],
         inner: impl Fn(u32, &Field) -> Option<&'static Schema>,
     ) -> Rewritten {
-        let mut counts = [0_u16; FIELDS_MAX];
+        let mut counts = [0_u32; FIELDS_MAX];
         // The copy is begun at the first rewritten field. It has the input up to the offset `copied`.
         let mut out: Option<Vec<u8>> = None;
         let mut copied = 0;
@@ -223,8 +226,8 @@ impl Scan {
     }
 
     /// Checks one occurrence of a field against the limits. `count` has the field's elements so far, and is updated.
-    fn check(&mut self, field: &Field, raw: &RawField<'_>, count: &mut u16) -> Result<(), Problem> {
-        const { assert!(LONG_REPEATED_MAX < u16::MAX as usize && REPEATED_MAX < LONG_REPEATED_MAX) };
+    fn check(&mut self, field: &Field, raw: &RawField<'_>, count: &mut u32) -> Result<(), Problem> {
+        const { assert!(REPEATED_MAX < LONG_REPEATED_MAX) };
 
         let is_long = raw.content.len() > STRING_SIZE_MAX && matches!(field.kind, Kind::String);
         if is_long && self.checks_strings && !BLOB_STRINGS.contains(&field.name) {
@@ -238,8 +241,8 @@ impl Scan {
             }
             _ => 1,
         };
-        let total = usize::from(*count) + elements;
-        *count = u16::try_from(total).unwrap_or(u16::MAX);
+        let total = *count as usize + elements;
+        *count = u32::try_from(total).unwrap_or(u32::MAX);
 
         // A singular field may occur several times on the wire. That is refused only for messages.
         if !field.is_repeated {

@@ -36,14 +36,20 @@ pub(super) fn schedule(
     command: &Command,
     attributes: &ScheduleActivityTaskCommandAttributes,
 ) -> CommandResult<()> {
-    validate(completion.tx, attributes)?;
+    validate(completion, attributes)?;
     completion.check_size(
         Cause::BadScheduleActivityAttributes,
         size_of(attributes.input.as_ref()),
         "ScheduleActivityTaskCommandAttributes.Input",
     )?;
+    completion.check_header(
+        Cause::BadScheduleActivityAttributes,
+        attributes.header.as_ref(),
+        "ScheduleActivityTaskCommandAttributes.Header",
+    )?;
     check_pending(
         completion.run.record.activity_count,
+        completion.tx.context.limits.run.pending_activities,
         "activities",
         Cause::PendingActivitiesLimitExceeded,
     )?;
@@ -158,7 +164,7 @@ fn timeouts(attributes: &ScheduleActivityTaskCommandAttributes) -> Timeouts {
 }
 
 fn validate(
-    tx: &Transaction<'_>,
+    completion: &Completion<'_, '_>,
     attributes: &ScheduleActivityTaskCommandAttributes,
 ) -> CommandResult<()> {
     let spec = ActivitySpec {
@@ -169,7 +175,8 @@ fn validate(
         priority: attributes.priority.as_ref(),
         timeouts: timeouts(attributes),
     };
-    spec.check(tx).map_err(bad)
+    let own_queue = completion.run.record.task_queue.as_str();
+    spec.check_with(completion.tx, &[own_queue]).map_err(bad)
 }
 
 /// Writes the CancelRequested event of an activity.

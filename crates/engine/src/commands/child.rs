@@ -7,7 +7,7 @@ use mainstay_api::temporal::enums::v1::{
     ParentClosePolicy as Policy, WorkflowIdReusePolicy as Reuse, WorkflowTaskFailedCause as Cause,
 };
 use mainstay_api::temporal::history::v1::StartChildWorkflowExecutionInitiatedEventAttributes as InitiatedAttributes;
-use mainstay_base::{features, limits};
+use mainstay_base::features;
 
 use super::external::own_namespace;
 use super::{CommandResult, Completion, Rejection, check_pending, size_of};
@@ -16,7 +16,7 @@ use crate::rules;
 use crate::state::convert::{duration, least, nanos};
 use crate::state::event::Attributes;
 use crate::state::run_clock;
-use crate::state::transaction::Transaction;
+use crate::state::run_limits::{self, TooLong};
 use crate::state::{search_attributes, versioning};
 use crate::tasks::workflow_task::normal_queue;
 use crate::tasks::{activities, retry};
@@ -37,15 +37,25 @@ pub(super) fn start(
     attributes: &ChildAttributes,
 ) -> CommandResult<()> {
     let namespace = own_namespace(completion, &attributes.namespace)?;
-    validate(completion.tx, attributes, &namespace)?;
+    validate(completion, attributes, &namespace)?;
     completion.check_size(
         Cause::BadStartChildExecutionAttributes,
         size_of(attributes.input.as_ref()),
         "StartChildWorkflowExecutionCommandAttributes. Input",
     )?;
-    check_memo_size(attributes)?;
+    completion.check_memo(
+        Cause::BadStartChildExecutionAttributes,
+        attributes.memo.as_ref(),
+        "StartChildWorkflowExecutionCommandAttributes.Memo",
+    )?;
+    completion.check_header(
+        Cause::BadStartChildExecutionAttributes,
+        attributes.header.as_ref(),
+        "StartChildWorkflowExecutionCommandAttributes.Header",
+    )?;
     check_pending(
         completion.run.record.child_count,
+        completion.tx.context.limits.run.pending_children,
         "child workflow executions",
         Cause::PendingChildWorkflowsLimitExceeded,
     )?;
@@ -141,27 +151,17 @@ fn initiated_attributes(
     })
 }
 
-fn check_memo_size(attributes: &ChildAttributes) -> CommandResult<()> {
-    if size_of(attributes.memo.as_ref()) > limits::MEMO_SIZE_MAX {
-        let text = "StartChildWorkflowExecutionCommandAttributes.Memo exceeds size limit.";
-        return Err(Rejection::Fatal(
-            Cause::BadStartChildExecutionAttributes,
-            text.into(),
-        ));
-    }
-    Ok(())
-}
-
 /// Checks the command's names, timeouts and policies. `namespace` only serves the error texts.
 fn validate(
-    tx: &Transaction<'_>,
+    completion: &Completion<'_, '_>,
     attributes: &ChildAttributes,
     namespace: &str,
 ) -> CommandResult<()> {
+    let tx = &*completion.tx;
     let workflow_id = attributes.workflow_id.as_str();
     let workflow_type = attributes.workflow_type.as_ref();
     let workflow_type = workflow_type.map_or("", |kind| kind.name.as_str());
-    check_names(workflow_id, workflow_type, namespace)?;
+    check_names(completion, workflow_id, workflow_type, namespace)?;
 
     let context =
         format!("WorkflowId={workflow_id} WorkflowType={workflow_type} Namespace={namespace}");
@@ -182,7 +182,7 @@ fn validate(
 
     let queue = attributes.task_queue.as_ref();
     let queue = queue.map_or("", |queue| queue.name.as_str());
-    if let Err(text) = activities::check_queue(tx, queue) {
+    if let Err(text) = completion.check_workflow_queue(queue) {
         let text = format!("invalid TaskQueue on {COMMAND}: {text}. {context}");
         return Err(bad(format!(
             "{text} TaskQueue=name:\"{queue}\"  kind:TASK_QUEUE_KIND_NORMAL"
@@ -214,7 +214,12 @@ fn validate(
 }
 
 /// Checks that the child's workflow id and type are set, and not too long.
-fn check_names(workflow_id: &str, workflow_type: &str, namespace: &str) -> CommandResult<()> {
+fn check_names(
+    completion: &Completion<'_, '_>,
+    workflow_id: &str,
+    workflow_type: &str,
+    namespace: &str,
+) -> CommandResult<()> {
     if workflow_id.is_empty() {
         return Err(bad(format!(
             "Required field WorkflowId is not set on {COMMAND}. WorkflowType={workflow_type} Namespace={namespace}"
@@ -226,10 +231,11 @@ fn check_names(workflow_id: &str, workflow_type: &str, namespace: &str) -> Comma
         )));
     }
 
-    let limit = limits::ID_LENGTH_MAX;
+    let own_type = completion.run.record.workflow_type.as_str();
     for (field, value) in [("WorkflowId", workflow_id), ("WorkflowType", workflow_type)] {
-        let length = value.chars().count();
-        if length > limit {
+        if let Err(TooLong { length, limit }) =
+            run_limits::check_name(completion.tx, value, &[own_type])
+        {
             let text = format!(
                 "{field} on {COMMAND} exceeds length limit. WorkflowId={workflow_id} Length={length} Limit={limit}"
             );

@@ -17,17 +17,17 @@ use mainstay_api::temporal::history::v1::{
     WorkflowExecutionFailedEventAttributes,
     WorkflowExecutionStartedEventAttributes as StartedAttributes,
 };
-use mainstay_base::{features, limits};
+use mainstay_base::features;
 
 use super::{CommandResult, Completion, Rejection, size_of};
 use crate::rules;
 use crate::state::convert::{duration, least, nanos};
 use crate::state::event::Attributes;
 use crate::state::inherited_version;
+use crate::state::run_limits::{self, TooLong};
 use crate::state::search_attributes;
-use crate::state::transaction::Transaction;
+use crate::tasks::retry;
 use crate::tasks::workflow_task::normal_queue;
-use crate::tasks::{activities, retry};
 use crate::workflow::lifecycle::{self, RunClosure, Successor};
 use crate::workflow::start;
 
@@ -151,6 +151,12 @@ pub(super) fn cancel(
 ) -> CommandResult<()> {
     // A run must not close while it has events that the worker has not seen.
     completion.check_all_seen()?;
+    completion.check_blob(
+        Cause::BadCancelWorkflowExecutionAttributes,
+        size_of(attributes.details.as_ref()),
+        "CancelWorkflowExecutionCommandAttributes.Details",
+        |_| 0,
+    )?;
 
     let event = WorkflowExecutionCanceledEventAttributes {
         workflow_task_completed_event_id: completion.completed_event_id,
@@ -192,7 +198,7 @@ pub(super) fn continue_as_new(
         Some(given) => Some(completion.typed_search_attributes(given)?),
         None => None,
     };
-    validate_continuation(completion.tx, attributes, workflow_type, task_queue)?;
+    validate_continuation(completion, attributes, workflow_type, task_queue)?;
     check_continuation_sizes(completion, attributes)?;
 
     let mut started = continued_attributes(completion, attributes, workflow_type, task_queue)?;
@@ -261,9 +267,9 @@ fn continued_run(
     Ok(successor)
 }
 
-/// Checks the durations, the retry policy and the task queue of a continue-as-new.
+/// Checks the workflow type, the durations, the retry policy and the task queue of a continue-as-new.
 fn validate_continuation(
-    tx: &Transaction<'_>,
+    completion: &Completion<'_, '_>,
     attributes: &ContinueAsNewWorkflowExecutionCommandAttributes,
     workflow_type: &str,
     task_queue: &str,
@@ -278,6 +284,16 @@ fn validate_continuation(
             format!("{text}. {context}"),
         )
     };
+
+    let own_type = completion.run.record.workflow_type.as_str();
+    if completion.tx.has(features::LIMITS_ON_EVERY_WAY_IN)
+        && let Err(TooLong { length, limit }) =
+            run_limits::check_name(completion.tx, workflow_type, &[own_type])
+    {
+        return Err(bad(format!(
+            "WorkflowType on {COMMAND} exceeds length limit. Length={length} Limit={limit}"
+        )));
+    }
 
     for (field, value) in [
         ("WorkflowRunTimeout", &attributes.workflow_run_timeout),
@@ -295,11 +311,12 @@ fn validate_continuation(
         rules::check_retry_policy(policy)
             .map_err(|text| bad(format!("invalid WorkflowRetryPolicy on {COMMAND}: {text}")))?;
     }
-    activities::check_queue(tx, task_queue)
+    completion
+        .check_workflow_queue(task_queue)
         .map_err(|text| bad(format!("error validating {COMMAND} TaskQueue: {text}")))
 }
 
-/// Checks the sizes of the input and the memo of a continue-as-new. Exceeding one terminates the run.
+/// Checks the sizes of all that a continue-as-new gives to the next run.
 fn check_continuation_sizes(
     completion: &Completion<'_, '_>,
     attributes: &ContinueAsNewWorkflowExecutionCommandAttributes,
@@ -311,15 +328,30 @@ fn check_continuation_sizes(
         "ContinueAsNewWorkflowExecutionCommandAttributes. Input",
     )?;
 
+    // At older feature levels a memo must also meet the limit of payloads.
     let memo_field = "ContinueAsNewWorkflowExecutionCommandAttributes. Memo";
-    let memo_size = size_of(attributes.memo.as_ref());
-    completion.check_size(cause, memo_size, memo_field)?;
-    // Lists show memos, so their limit stays even if an operator raises that of payloads.
-    if memo_size > limits::MEMO_SIZE_MAX {
-        let text = format!("{memo_field} exceeds size limit.");
-        return Err(Rejection::Fatal(cause, text));
+    if !completion.tx.has(features::CONFIGURED_RUN_LIMITS) {
+        completion.check_size(cause, size_of(attributes.memo.as_ref()), memo_field)?;
     }
-    Ok(())
+    completion.check_memo(cause, attributes.memo.as_ref(), memo_field)?;
+
+    completion.check_header(
+        cause,
+        attributes.header.as_ref(),
+        "ContinueAsNewWorkflowExecutionCommandAttributes.Header",
+    )?;
+    completion.check_blob(
+        cause,
+        size_of(attributes.failure.as_ref()),
+        "ContinueAsNewWorkflowExecutionCommandAttributes.Failure",
+        |started| size_of(started.continued_failure.as_ref()),
+    )?;
+    completion.check_blob(
+        cause,
+        size_of(attributes.last_completion_result.as_ref()),
+        "ContinueAsNewWorkflowExecutionCommandAttributes.LastCompletionResult",
+        |started| size_of(started.last_completion_result.as_ref()),
+    )
 }
 
 /// The Started attributes of the run after a continue-as-new, from the command and from the closing

@@ -11,12 +11,13 @@ use mainstay_api::temporal::history::v1::{
     RequestCancelExternalWorkflowExecutionInitiatedEventAttributes as CancelInitiated,
     SignalExternalWorkflowExecutionInitiatedEventAttributes as SignalInitiated,
 };
-use mainstay_base::RunId;
+use mainstay_base::{RunId, features};
 
 use super::{CommandResult, Completion, Rejection, check_pending, size_of};
 use crate::Error;
 use crate::relations::external;
 use crate::state::event::Attributes;
+use crate::state::run_limits::{self, TooLong};
 
 // The commands' names in error texts.
 const SIGNAL: &str = "SignalExternalWorkflowExecutionCommand";
@@ -45,8 +46,18 @@ pub(super) fn signal(
     // Commands cannot reach another namespace, so naming one is refused.
     own_namespace(completion, &attributes.namespace)?;
     validate_signal(attributes, &execution).map_err(|text| Rejection::Bad(cause, text))?;
+    if completion.tx.has(features::LIMITS_ON_EVERY_WAY_IN)
+        && let Err(TooLong { length, limit }) =
+            run_limits::check_name(completion.tx, &attributes.signal_name, &[])
+    {
+        let text =
+            format!("SignalName on {SIGNAL} exceeds length limit. Length={length} Limit={limit}");
+        return Err(Rejection::Bad(cause, text));
+    }
+
     check_pending(
         completion.run.record.external_signal_count,
+        completion.tx.context.limits.run.pending_signals,
         "signals to external workflows",
         Cause::PendingSignalsLimitExceeded,
     )?;
@@ -54,6 +65,11 @@ pub(super) fn signal(
         cause,
         size_of(attributes.input.as_ref()),
         "SignalExternalWorkflowExecutionCommandAttributes.Input",
+    )?;
+    completion.check_header(
+        cause,
+        attributes.header.as_ref(),
+        "SignalExternalWorkflowExecutionCommandAttributes.Header",
     )?;
 
     let initiated = SignalInitiated {
@@ -119,6 +135,7 @@ pub(super) fn request_cancel(
     validate_cancel(completion, attributes).map_err(|text| Rejection::Bad(cause, text))?;
     check_pending(
         completion.run.record.external_cancel_count,
+        completion.tx.context.limits.run.pending_cancels,
         "requests to cancel external workflows",
         Cause::PendingRequestCancelLimitExceeded,
     )?;

@@ -16,6 +16,7 @@ mod marker;
 mod nexus;
 mod properties;
 mod sequence;
+mod sizes;
 mod timer;
 mod update;
 
@@ -35,12 +36,13 @@ use mainstay_api::temporal::protocol::v1::Message;
 use mainstay_api::temporal::workflowservice::v1::{
     RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse,
 };
+use mainstay_base::features;
 use mainstay_base::time::NANOS_PER_SECOND;
-use mainstay_base::{features, limits};
 
 use crate::state::convert::{nanos, or_default};
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::run::Run;
+use crate::state::run_limits::{self, HistoryLimits};
 use crate::state::run_version::{self, WorkerVersioning};
 use crate::state::store::Fault;
 use crate::state::transaction::Transaction;
@@ -138,6 +140,17 @@ impl Completion<'_, '_> {
         check_size(self.tx, cause, size, what)
     }
 
+    /// Checks the task queue of a child or of the next run, and returns Temporal's text if it is invalid.
+    fn check_workflow_queue(&self, name: &str) -> Result<(), &'static str> {
+        let own_queue = self.run.record.task_queue.as_str();
+        if self.tx.has(features::LIMITS_ON_EVERY_WAY_IN)
+            && run_limits::check_queue_name(self.tx, name, &[own_queue]).is_err()
+        {
+            return Err("taskQueue length exceeds limit");
+        }
+        activities::check_queue(self.tx, name)
+    }
+
     /// Rejects a command that closes the run, if there are events that the worker has not seen.
     pub(crate) fn check_all_seen(&self) -> CommandResult<()> {
         if self.has_unseen_events {
@@ -183,12 +196,16 @@ pub(crate) fn complete(
         return Err(Error::not_found("workflow task heartbeat timeout").into());
     }
 
+    // The limits of the history depend on how large it was before this completion.
+    let history_limits = HistoryLimits::of(tx, &run.record);
+    history_limits.store(tx, &mut run.record);
+
     match apply(tx, &mut run, &request, command) {
         // `size` is the bytes of events that the completion has written.
         Ok(summary) if summary.size > tx.context.limits.transaction_size_max() => {
             refuse_oversized_completion(tx, &token, summary.size)
         }
-        Ok(summary) => save_completion(tx, run, &token, summary),
+        Ok(summary) => save_completion(tx, run, &token, summary, history_limits),
         Err(rejection) => reject(tx, &token, &request, rejection),
     }
 }
@@ -199,11 +216,12 @@ fn save_completion(
     run: Run,
     token: &TaskToken,
     summary: CompletionSummary,
+    history_limits: HistoryLimits,
 ) -> ApplyResult<Reply> {
     // The limits of history are enforced here, after the worker's commands. What clients and other
     // workflows send is not the workflow's fault, and it must have a chance to continue as new.
     let exceeded_limit = if run.is_open() && tx.has(features::LIMITS_SPARE_RECEIVERS) {
-        run.over_limit(tx.context.limits.history_size)
+        run.over_limit(history_limits)
     } else {
         None
     };
@@ -769,11 +787,10 @@ fn schedule_next_task(
     Ok(Some(workflow_task::start(tx, run, &starter)?))
 }
 
-/// Rejects a command that adds a pending item, if the run has reached the limit with the `count`
+/// Rejects a command that adds a pending item, if the run has reached `limit` with the `count`
 /// that it has of this kind. `what` names the kind in the error text.
-pub(crate) fn check_pending(count: i64, what: &str, cause: Cause) -> CommandResult<()> {
-    let limit = limits::PENDING_MAX;
-    if count >= limit as i64 {
+pub(crate) fn check_pending(count: i64, limit: u32, what: &str, cause: Cause) -> CommandResult<()> {
+    if count >= i64::from(limit) {
         let text = format!(
             "the number of pending {what}, {count}, has reached the per-workflow limit of {limit}"
         );

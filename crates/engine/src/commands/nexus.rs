@@ -6,7 +6,6 @@ use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 use mainstay_api::temporal::history::v1::{
     NexusOperationCancelRequestedEventAttributes, NexusOperationScheduledEventAttributes,
 };
-use mainstay_base::limits::ID_LENGTH_MAX;
 
 use super::{CommandResult, Completion, Rejection, size_of};
 use crate::nexus::describe::timeout;
@@ -141,13 +140,15 @@ fn validate(
     attributes: &ScheduleNexusOperationCommandAttributes,
     timeouts: &NexusOperationRecord,
 ) -> CommandResult<()> {
+    // The handler's server has a limit of its own, which may be the default.
+    let length_max = completion.tx.context.limits.run.lasting_id_length();
     for (field, name) in [
         ("Service", &attributes.service),
         ("Operation", &attributes.operation),
     ] {
-        if name.len() > ID_LENGTH_MAX {
+        if name.len() > length_max {
             return Err(bad(format!(
-                "{ATTRIBUTES}.{field} exceeds length limit of {ID_LENGTH_MAX}"
+                "{ATTRIBUTES}.{field} exceeds length limit of {length_max}"
             )));
         }
     }

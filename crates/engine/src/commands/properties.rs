@@ -9,8 +9,6 @@ use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 use mainstay_api::temporal::history::v1::{
     UpsertWorkflowSearchAttributesEventAttributes, WorkflowPropertiesModifiedEventAttributes,
 };
-use mainstay_base::limits;
-use prost::Message;
 
 use super::{CommandResult, Completion, Rejection};
 use crate::state::event::Attributes;
@@ -58,10 +56,8 @@ pub(super) fn modify(
 
     let mut memo = completion.run.details(completion.tx).memo.clone();
     search_attributes::merge_memo(&mut memo, &upserted);
-    if memo.as_ref().map_or(0, Message::encoded_len) > limits::MEMO_SIZE_MAX {
-        let text = "ModifyWorkflowPropertiesCommandAttributes. Memo exceeds size limit.";
-        return Err(Rejection::Fatal(cause, text.into()));
-    }
+    let field = "ModifyWorkflowPropertiesCommandAttributes. Memo";
+    completion.check_memo(cause, memo.as_ref(), field)?;
     completion.run.details_mut(completion.tx).memo = memo;
     // Lists show the memo, so the visibility record must be written again.
     completion.run.mark_listed();

@@ -8,11 +8,13 @@ use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 use mainstay_api::temporal::history::v1::{
     TimerCanceledEventAttributes, TimerStartedEventAttributes,
 };
-use mainstay_base::limits;
+use mainstay_base::features;
 
 use super::{CommandResult, Completion, Rejection};
 use crate::state::convert::nanos;
 use crate::state::event::Attributes;
+use crate::state::run_limits::{self, TooLong};
+use crate::state::transaction::Transaction;
 use crate::tasks::timers;
 
 /// Writes the TimerStarted event, and arms the timer. Its id must not be that of a pending timer.
@@ -23,7 +25,7 @@ pub(super) fn start(
 ) -> CommandResult<()> {
     let cause = Cause::BadStartTimerAttributes;
     let timer_id = &attributes.timer_id;
-    check_timer_id(cause, "StartTimerCommand", timer_id)?;
+    check_timer_id(completion.tx, cause, "StartTimerCommand", timer_id)?;
 
     let timeout_ns = nanos(attributes.start_to_fire_timeout.as_ref());
     if timeout_ns < 0 {
@@ -64,7 +66,9 @@ pub(super) fn cancel(
 ) -> CommandResult<()> {
     let cause = Cause::BadCancelTimerAttributes;
     let timer_id = &attributes.timer_id;
-    check_timer_id(cause, "CancelTimerCommand", timer_id)?;
+    if !completion.tx.has(features::LIMITS_ON_EVERY_WAY_IN) {
+        check_timer_id(completion.tx, cause, "CancelTimerCommand", timer_id)?;
+    }
 
     let tx = &mut *completion.tx;
     let run = &mut *completion.run;
@@ -79,6 +83,9 @@ pub(super) fn cancel(
         }
         started_event_id
     } else {
+        // The id is checked only now, so that a timer can be cancelled after the limit was lowered.
+        check_timer_id(tx, cause, "CancelTimerCommand", timer_id)?;
+
         let text = "invalid history builder state for action: add-timer-canceled-event";
         return Err(Rejection::Bad(
             cause,
@@ -97,17 +104,20 @@ pub(super) fn cancel(
 }
 
 /// Rejects a command with `cause` if its timer id is empty or too long.
-fn check_timer_id(cause: Cause, command_name: &str, timer_id: &str) -> CommandResult<()> {
+fn check_timer_id(
+    tx: &Transaction<'_>,
+    cause: Cause,
+    command_name: &str,
+    timer_id: &str,
+) -> CommandResult<()> {
     if timer_id.is_empty() {
         let text = format!("TimerId is not set on {command_name}.");
         return Err(Rejection::Bad(cause, text));
     }
 
-    let length = timer_id.chars().count();
-    if length > limits::ID_LENGTH_MAX {
+    if let Err(TooLong { length, limit }) = run_limits::check_name(tx, timer_id, &[]) {
         let text = format!(
-            "TimerId on {command_name} exceeds length limit. TimerId={timer_id} Length={length} Limit={}",
-            limits::ID_LENGTH_MAX
+            "TimerId on {command_name} exceeds length limit. TimerId={timer_id} Length={length} Limit={limit}"
         );
         return Err(Rejection::Bad(cause, text));
     }

@@ -141,6 +141,7 @@ fn apply_message(completion: &mut Completion<'_, '_>, message: &Message) -> Comm
         (Body::Acceptance(mut acceptance), State::Unknown)
             if acceptance.accepted_request.is_some() =>
         {
+            check_room_for_update(completion)?;
             let request = acceptance.accepted_request.take();
             accept(completion, id, acceptance, request, UpdateRecord::default());
         }
@@ -176,6 +177,19 @@ fn apply_message(completion: &mut Completion<'_, '_>, message: &Message) -> Comm
                 body.name()
             ));
         }
+    }
+    Ok(())
+}
+
+/// Rejects the acceptance of an update that the leader has not counted, if the run has all the updates that it may have.
+/// The next attempt of the task does not carry the update, and its caller is refused when it asks again.
+fn check_room_for_update(completion: &Completion<'_, '_>) -> CommandResult<()> {
+    let limit = completion.tx.context.limits.run.updates;
+    let is_full = completion.run.record.update_count >= i64::from(limit);
+    if is_full && completion.tx.has(features::LIMITS_ON_EVERY_WAY_IN) {
+        return bad(format!(
+            "limit on number of total updates has been reached ({limit})"
+        ));
     }
     Ok(())
 }

@@ -7,7 +7,6 @@ use mainstay_api::temporal::enums::v1::{
     CancelExternalWorkflowExecutionFailedCause as CancelCause,
     SignalExternalWorkflowExecutionFailedCause as SignalCause,
 };
-use mainstay_base::limits;
 
 use crate::state::event::HISTORY_SERVICE;
 use crate::state::outbox::{done, is_child_of, sent_by};
@@ -58,7 +57,8 @@ pub(crate) fn signal(
         return Ok(not_found);
     }
     // A run is full if its history has reached the limit of size or of events.
-    if run.record.signal_count >= limits::SIGNALS_MAX || run.is_full(tx) {
+    let signals_max = i64::from(tx.context.limits.run.signals);
+    if run.record.signal_count >= signals_max || run.is_full(tx) {
         return Ok(failed(SignalCause::SignalCountLimitExceeded));
     }
 

@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 use mainstay_api::log::{self, Reply, reply};
 use mainstay_api::record::{EntityMessage, MessageOutcome, entity_message::Body};
 use mainstay_base::mark::{self, Fact};
-use mainstay_base::{features, sometimes};
+use mainstay_base::{Limits, features, sometimes};
 
 use crate::relations::{self, children};
 use crate::state::outbox::{below_mark, done, is_below_mark};
@@ -94,7 +94,9 @@ pub(crate) fn deliver(
         .flat_map(BTreeMap::values)
         .min()
         .copied();
+    let entry_limits = tx.context.limits;
     for (entity, messages) in unexecuted {
+        tx.context.limits = receiver_limits(command, &entity.namespace_id, entry_limits);
         tx.switch(entity);
 
         // A small message can make a schedule copy its input, so the bytes that an entry writes are limited. Messages
@@ -133,6 +135,19 @@ pub(crate) fn deliver(
     Ok(reply_of(reply::Reply::MessageOutcomes(
         log::MessageOutcomes { outcomes },
     )))
+}
+
+/// The limits under which a delivery's messages to one namespace are executed.
+fn receiver_limits(
+    command: &log::DeliverMessages,
+    namespace_id: &str,
+    entry_limits: Limits,
+) -> Limits {
+    command
+        .receiver_limits
+        .iter()
+        .find(|limits| limits.namespace_id == namespace_id)
+        .map_or(entry_limits, |limits| limits.applied_to(entry_limits))
 }
 
 /// Raises the stored low-water marks to those of a delivery; none is lowered. Returns the raised marks by source slot.

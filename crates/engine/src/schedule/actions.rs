@@ -153,9 +153,9 @@ impl Schedule {
         next.is_some_and(|next| next.nominal.as_nanos() == second.saturating_mul(SECOND))
     }
 
-    /// The suffix of an action's workflow id: its nominal time, to the second. Only a trigger stands for a time within
-    /// a second. Its suffix has milliseconds too if another action has that second.
-    fn id_suffix(&self, tx: &Transaction<'_>, nominal_ns: i64) -> String {
+    /// The workflow id of an action: `prefix`, and its nominal time to the second. Only a trigger stands for a time within
+    /// a second. Its id has milliseconds too if another action has that second.
+    fn workflow_id(&self, tx: &Transaction<'_>, prefix: &str, nominal_ns: i64) -> String {
         let at = Timestamp::from_nanos(nominal_ns);
         let second = nominal_ns.div_euclid(SECOND);
         let is_trigger = nominal_ns != second.saturating_mul(SECOND);
@@ -165,11 +165,19 @@ impl Schedule {
                 || self.acts_at(second)
         };
 
-        if is_trigger && tx.has(features::EVERY_SCHEDULED_TIME) && is_taken() {
-            rfc3339_millis(at)
-        } else {
-            rfc3339(at)
+        let needs_millis = is_trigger && tx.has(features::EVERY_SCHEDULED_TIME) && is_taken();
+        if !needs_millis {
+            return format!("{prefix}-{}", rfc3339(at));
         }
+
+        // The prefix was checked to leave room for a time without milliseconds. ISO 8601's basic format, which has no
+        // separators, fits milliseconds into as many bytes.
+        let mut time = rfc3339_millis(at);
+        let is_too_long = prefix.len() + 1 + time.len() > tx.context.limits.run.id_length as usize;
+        if is_too_long && tx.has(features::LIMITS_ON_EVERY_WAY_IN) {
+            time = time.replace(['-', ':'], "");
+        }
+        format!("{prefix}-{time}")
     }
 
     /// Counts an action of the spec against the limit of remaining actions. Returns whether it may be taken.
@@ -258,11 +266,7 @@ impl Schedule {
 
         Ok(StartWorkflowExecutionRequest {
             namespace: tx.namespace()?.name.clone(),
-            workflow_id: format!(
-                "{}-{}",
-                workflow.workflow_id,
-                self.id_suffix(tx, action.nominal_ns)
-            ),
+            workflow_id: self.workflow_id(tx, &workflow.workflow_id, action.nominal_ns),
             workflow_type: workflow.workflow_type,
             task_queue: workflow.task_queue,
             input: workflow.input,
@@ -436,7 +440,7 @@ impl Schedule {
             return;
         }
 
-        let note = if closed.status() == Status::Failed {
+        let mut note = if closed.status() == Status::Failed {
             let message = closed
                 .failure
                 .as_ref()
@@ -448,6 +452,9 @@ impl Schedule {
         } else {
             format!("paused due to workflow timeout: {workflow_id}")
         };
+        if self.level >= features::LIMITS_ON_EVERY_WAY_IN {
+            note.truncate(note.floor_char_boundary(limits::PAUSE_NOTE_LENGTH_MAX));
+        }
         self.set_paused(true, &note);
     }
 }

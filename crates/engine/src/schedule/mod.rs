@@ -71,6 +71,8 @@ pub(crate) struct Schedule {
     definition_changed: bool,
     /// Whether saving must update the visibility record.
     listed_changed: bool,
+    /// The feature level of the entry that has loaded it.
+    level: u32,
 }
 
 fn state_row() -> Row {
@@ -100,6 +102,7 @@ impl Schedule {
             spec,
             definition_changed: false,
             listed_changed: false,
+            level: tx.context.version,
         }
     }
 

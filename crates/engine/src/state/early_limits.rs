@@ -6,10 +6,11 @@
 //! task terminates an oversized run. The termination itself is in `workflow::early_limits`.
 
 use mainstay_api::record::ActivityRecord;
-use mainstay_base::{features, limits};
+use mainstay_base::features;
 use prost::Message;
 
 use crate::state::run::Run;
+use crate::state::run_limits::HistoryLimits;
 use crate::state::transaction::Transaction;
 
 /// The most bytes that a run may hold outside its history, in buffered events and large heartbeat
@@ -20,7 +21,7 @@ const COUNTED_DETAILS_SIZE_MIN: usize = 64 << 10;
 
 /// The reason to terminate a run for its size, or `None` if it is within the limits.
 pub(crate) fn over_limit(run: &Run) -> Option<&'static str> {
-    if let Some(reason) = run.over_limit(limits::HISTORY_SIZE_MAX) {
+    if let Some(reason) = run.over_limit(HistoryLimits::DEFAULT) {
         return Some(reason);
     }
 

@@ -16,6 +16,7 @@ pub(crate) mod outbox;
 pub(crate) mod requests;
 pub(crate) mod run;
 pub(crate) mod run_clock;
+pub(crate) mod run_limits;
 pub(crate) mod run_timers;
 pub mod run_version;
 pub(crate) mod search_attribute_value;

@@ -20,13 +20,14 @@ use mainstay_api::record::{
 use mainstay_api::temporal::enums::v1::{EventType, WorkflowExecutionStatus};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::wire::ExternalPayloads;
-use mainstay_base::{Knob, RunId, features, limits, sometimes};
+use mainstay_base::{Knob, RunId, features, sometimes};
 use prost::Message;
 
 use crate::state::early_limits;
 use crate::state::event::{self, Attributes, NewEvent};
 use crate::state::invariants;
 use crate::state::run_clock;
+use crate::state::run_limits::HistoryLimits;
 use crate::state::search_attributes;
 use crate::state::store::{EntityKey, Fault, Row, Table};
 use crate::state::transaction::{Transaction, decode, details_row, named, numbered, run_row};
@@ -692,12 +693,11 @@ impl Run {
         }
     }
 
-    /// The reason to terminate the run, if its history has more than `size_max` bytes or too many
-    /// events.
-    pub(crate) fn over_limit(&self, size_max: i64) -> Option<&'static str> {
-        if self.record.history_size_bytes > size_max {
+    /// The reason to terminate the run, if its history has too many bytes or events.
+    pub(crate) fn over_limit(&self, limits: HistoryLimits) -> Option<&'static str> {
+        if self.record.history_size_bytes > limits.size {
             Some("Workflow history size exceeds limit.")
-        } else if self.record.next_event_id - 1 > limits::HISTORY_COUNT_MAX {
+        } else if self.record.next_event_id - 1 > limits.count {
             Some("Workflow history count exceeds limit.")
         } else {
             None
@@ -712,8 +712,9 @@ impl Run {
         }
 
         let record = &self.record;
-        record.history_size_bytes + record.buffered_bytes > tx.context.limits.history_size
-            || record.next_event_id + record.buffered_count > limits::HISTORY_COUNT_MAX
+        let limits = HistoryLimits::of(tx, record);
+        record.history_size_bytes + record.buffered_bytes > limits.size
+            || record.next_event_id + record.buffered_count > limits.count
     }
 
     /// Bytes of the events that this entry adds to history.

@@ -6,7 +6,7 @@
 
 use mainstay_api::record::RunRecord;
 use mainstay_api::temporal::enums::v1::SuggestContinueAsNewReason as Reason;
-use mainstay_base::{Limits, limits};
+use mainstay_base::Limits;
 
 /// The reasons to suggest continue-as-new with a workflow task that starts now, as values of
 /// `SuggestContinueAsNewReason`. Empty if there is no suggestion.
@@ -18,7 +18,7 @@ pub(crate) fn reasons(limits: &Limits, record: &RunRecord) -> Vec<i32> {
     if record.next_event_id > limits.history_count_suggest {
         reasons.push(Reason::TooManyHistoryEvents as i32);
     }
-    if record.update_count >= limits::UPDATES_SUGGEST as i64 {
+    if record.update_count >= limits.run.updates_suggest() as i64 {
         reasons.push(Reason::TooManyUpdates as i32);
     }
     reasons

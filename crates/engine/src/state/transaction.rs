@@ -35,7 +35,7 @@ pub(crate) const PACED_BYTES: Knob<usize> = Knob::new(
 );
 
 const _: () = assert!(
-    2 * limits::PENDING_MAX < 1 << SEQUENCE_BITS,
+    2 * limits::PENDING_CEILING < 1 << SEQUENCE_BITS,
     "a run that closes could have too many children to tell"
 );
 

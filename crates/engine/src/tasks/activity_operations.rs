@@ -471,7 +471,9 @@ pub(crate) fn adjusted(
         priority: options.priority.as_ref(),
         timeouts,
     };
-    spec.check(tx).map_err(Error::InvalidArgument)?;
+    let names_in_use = [spec.id, spec.kind, activity.task_queue.as_str()];
+    spec.check_with(tx, &names_in_use)
+        .map_err(Error::InvalidArgument)?;
 
     // The 0 stands for no run timeout.
     let timeouts = timeouts.normalised(0);

@@ -1,10 +1,10 @@
 //! Validation and defaults of an activity's options, when it is scheduled and when they are changed.
 
 use mainstay_api::temporal::common::v1::{Priority, RetryPolicy};
-use mainstay_base::limits;
 
 use crate::rules;
 use crate::state::convert::least;
+use crate::state::run_limits::{self, TooLong};
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::{check_priority, check_queue};
 
@@ -68,6 +68,15 @@ pub(crate) struct ActivitySpec<'a> {
 impl ActivitySpec<'_> {
     /// Validates the activity, and returns Temporal's text for the first problem.
     pub(crate) fn check(&self, tx: &Transaction<'_>) -> Result<(), String> {
+        self.check_with(tx, &[])
+    }
+
+    /// Like [`Self::check`], but `names_in_use` may be longer than the limit, which may have been lowered since they were given.
+    pub(crate) fn check_with(
+        &self,
+        tx: &Transaction<'_>,
+        names_in_use: &[&str],
+    ) -> Result<(), String> {
         let names = [
             ("activityId", self.id),
             ("activityType", self.kind),
@@ -83,15 +92,15 @@ impl ActivitySpec<'_> {
             rules::check_retry_policy(policy)?;
         }
 
-        for (field, value) in names {
-            let length = value.chars().count();
-            if length > limits::ID_LENGTH_MAX {
-                return Err(format!(
-                    "{field} exceeds length limit. Length={length} Limit={}",
-                    limits::ID_LENGTH_MAX
-                ));
-            }
-        }
+        let too_long = |field: &str, TooLong { length, limit }| {
+            format!("{field} exceeds length limit. Length={length} Limit={limit}")
+        };
+        run_limits::check_name(tx, self.id, names_in_use)
+            .map_err(|error| too_long("activityId", error))?;
+        run_limits::check_name(tx, self.kind, names_in_use)
+            .map_err(|error| too_long("activityType", error))?;
+        run_limits::check_queue_name(tx, self.task_queue, names_in_use)
+            .map_err(|error| too_long("taskQueue", error))?;
 
         check_queue(tx, self.task_queue)?;
         check_priority(tx, self.priority).map_err(|text| format!("invalid priorities: {text}"))?;

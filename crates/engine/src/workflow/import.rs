@@ -25,7 +25,7 @@ use crate::tasks::workflow_task;
 use crate::workflow::lifecycle::{self, Termination};
 use crate::workflow::past::{self, Past};
 use crate::workflow::replay::{PendingMessage, ReplayState};
-use crate::workflow::{fork, reset};
+use crate::workflow::{fork, imported_limits, reset};
 use crate::{ApplyResult, Error};
 
 /// Handles ImportWorkflow. A retried request is answered with the run that it created.
@@ -38,6 +38,7 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Appl
     let past = past::read(&tx.entity.workflow_id, &command.events, tx.context.version)?;
     let id = tx.new_run_id();
     let mut replayed = replay(tx, id, &past)?;
+    imported_limits::admit(tx, &past, &mut replayed)?;
     let fork = command.fork.as_ref().filter(|_| tx.has(features::FORKS));
     if let Some(fork) = fork {
         fork::shift_deadlines(tx, fork, &mut replayed);

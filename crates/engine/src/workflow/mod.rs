@@ -7,6 +7,7 @@ pub(crate) mod describe;
 pub(crate) mod early_limits;
 pub(crate) mod fork;
 pub(crate) mod import;
+mod imported_limits;
 pub(crate) mod lifecycle;
 pub(crate) mod options;
 pub(crate) mod past;

@@ -159,7 +159,7 @@ pub(crate) fn read_any(
     level: u32,
     purpose: Purpose,
 ) -> Result<Past, Error> {
-    check_size(events)?;
+    check_size(events, level)?;
 
     let mut past = Past::default();
     let mut batcher = Batcher::new(purpose);
@@ -302,11 +302,16 @@ fn refused(text: impl Into<String>) -> Error {
     Error::invalid(text)
 }
 
-/// Refuses a history with more events than a run may have, or with more bytes than one log entry may import.
-fn check_size(events: &[Bytes]) -> Result<(), Error> {
+/// Refuses a history with more events than any run may have at the feature level `level`, or with more bytes than one log
+/// entry may import. `imported_limits` has the limits of the namespace.
+fn check_size(events: &[Bytes], level: u32) -> Result<(), Error> {
     let count = events.len();
-    if count as i64 > limits::HISTORY_COUNT_MAX {
-        let max = limits::HISTORY_COUNT_MAX;
+    let max = if level >= features::CONFIGURED_RUN_LIMITS {
+        limits::HISTORY_COUNT_CEILING.into()
+    } else {
+        limits::HISTORY_COUNT_MAX
+    };
+    if count as i64 > max {
         return Err(refused(format!(
             "the history is too long: it has {count} events, and a workflow may have {max}"
         )));

@@ -50,6 +50,8 @@ pub(crate) struct ReplayState {
     pub(crate) request_ids: Vec<SeenRequest>,
     /// All updates, by update id.
     pub(crate) updates: BTreeMap<String, UpdateRecord>,
+    /// The id of each accepted update, by the id of its Accepted event.
+    accepted_update_ids: BTreeMap<i64, String>,
     /// The pending Nexus operations, by scheduled event id.
     pub(crate) nexus_operations: BTreeMap<i64, NexusOperationRecord>,
     pub(crate) callbacks: Vec<CallbackRecord>,
@@ -138,6 +140,7 @@ impl ReplayState {
             unanswered: BTreeMap::new(),
             request_ids: Vec::new(),
             updates: BTreeMap::new(),
+            accepted_update_ids: BTreeMap::new(),
             nexus_operations: BTreeMap::new(),
             callbacks: callbacks::records(&started.completion_callbacks, "", started_ns),
             batch_event_id: 1,
@@ -439,18 +442,25 @@ impl ReplayState {
                 update.admitted_event_id = event_id;
             }
             Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(accepted) => {
-                let update = self
-                    .updates
-                    .entry(accepted.protocol_instance_id)
-                    .or_default();
+                let update_id = accepted.protocol_instance_id;
+                self.accepted_update_ids.insert(event_id, update_id.clone());
+                let update = self.updates.entry(update_id).or_default();
                 update.accepted_event_id = event_id;
                 record.open_update_count += 1;
             }
             Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed) => {
-                let update = self
-                    .updates
-                    .values_mut()
-                    .find(|update| update.accepted_event_id == completed.accepted_event_id);
+                let is_completed = |update: &&mut UpdateRecord| {
+                    update.accepted_event_id == completed.accepted_event_id
+                };
+                // Only a damaged history names the event 0, which several updates may have.
+                let update = if completed.accepted_event_id == 0 {
+                    self.updates.values_mut().find(is_completed)
+                } else {
+                    self.accepted_update_ids
+                        .get(&completed.accepted_event_id)
+                        .and_then(|update_id| self.updates.get_mut(update_id))
+                        .filter(is_completed)
+                };
                 if let Some(update) = update {
                     update.completed_event_id = event_id;
                     update.completed_batch_event_id = self.batch_event_id;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_api::RawHistory;
 use mainstay_api::log::{Reply, reply};
-use mainstay_api::record::{BroughtBack, UpdateRecord, WorkflowTaskRecord};
+use mainstay_api::record::{BroughtBack, RunRecord, UpdateRecord, WorkflowTaskRecord};
 use mainstay_api::temporal::enums::v1::{
     EventType, ResetReapplyExcludeType as Exclude, ResetReapplyType,
     WorkflowTaskFailedCause as Cause,
@@ -23,6 +23,7 @@ use mainstay_api::temporal::workflow::v1::post_reset_operation::Variant;
 use mainstay_api::temporal::workflowservice::v1::{
     ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse,
 };
+use mainstay_base::limits::{CALLBACK_BYTES_MAX, CALLBACKS_MAX};
 use mainstay_base::{RunId, features, sometimes};
 
 use crate::nexus::{callbacks, in_workflow, token_sources, update_callbacks};
@@ -33,6 +34,7 @@ use crate::state::event::HISTORY_SERVICE;
 use crate::state::event::{Attributes, NewEvent, event_type_of_nexus};
 use crate::state::requests::{self, Kind};
 use crate::state::run::Run;
+use crate::state::run_limits::HistoryLimits;
 use crate::state::run_timers::arm_run_timer;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, decode, numbered};
@@ -118,6 +120,7 @@ pub(crate) fn reset(
         tx.put(numbered(Table::History, id, *first_event_id), batch);
     }
     let mut run = store(tx, replayed)?;
+    check_callbacks(tx, &base.record, &run.record)?;
 
     // Reapply later signals and updates.
     reapply(tx, &mut run, base.id, request)?;
@@ -219,6 +222,8 @@ fn inherit(tx: &Transaction<'_>, base: &Run, run: &mut Run, finish: i64) {
         .filter(|fork| *fork < finish);
     details.forks = earlier_forks.chain([finish]).collect();
 
+    run.record.history_count_max = base.record.history_count_max;
+    run.record.history_size_max = base.record.history_size_max;
     run.record.last_reset_ns = run.record.start_ns;
     run.record
         .scheduled_by
@@ -485,7 +490,14 @@ fn reapply(
     // The runs of a migration could name each other as successors, so each is visited only once.
     let mut visited = BTreeSet::new();
     while visited.insert(source) {
-        let Some(next) = reapply_from_run(tx, run, source, from, &excludes)? else {
+        let before = run.record.clone();
+        let successor = reapply_from_run(tx, run, source, from, &excludes)?;
+        // The events of the base run have fitted into one run before. Those of a whole chain may not.
+        if source != base && tx.has(features::LIMITS_ON_EVERY_WAY_IN) {
+            check_reapplied(tx, &before, &run.record)?;
+        }
+
+        let Some(next) = successor else {
             break;
         };
         let is_erased = matches!(tx.run_record(next), Ok(None));
@@ -497,6 +509,46 @@ fn reapply(
         from = 1;
     }
     Ok(())
+}
+
+/// Refuses a reset if the events of one more run have taken the new run above a limit. `before` is its record without them.
+fn check_reapplied(
+    tx: &Transaction<'_>,
+    before: &RunRecord,
+    after: &RunRecord,
+) -> Result<(), Error> {
+    let limits = tx.context.limits.run;
+    let history = HistoryLimits::of(tx, after);
+    let check = |what: &str, limit: i64, amount_of: fn(&RunRecord) -> i64| {
+        if amount_of(after) <= limit.max(amount_of(before)) {
+            return Ok(());
+        }
+        Err(Error::FailedPrecondition(format!(
+            "with what is reapplied from later runs, the new run would have more than {limit} {what}, which is the \
+             limit; reset a later run, or exclude signals or updates"
+        )))
+    };
+
+    check("signals", limits.signals.into(), |run| run.signal_count)?;
+    check("updates", limits.updates.into(), |run| run.update_count)?;
+    check("events", history.count, |run| run.next_event_id - 1)?;
+    check("bytes of history", history.size, |run| {
+        run.history_size_bytes
+    })
+}
+
+/// Refuses a reset if the callbacks of the base run and those of the current run are too many for the new run.
+fn check_callbacks(tx: &Transaction<'_>, base: &RunRecord, new: &RunRecord) -> Result<(), Error> {
+    let fits = new.callback_count <= base.callback_count.max(CALLBACKS_MAX as i64)
+        && new.callback_bytes <= base.callback_bytes.max(CALLBACK_BYTES_MAX as i64);
+    if fits || !tx.has(features::LIMITS_ON_EVERY_WAY_IN) {
+        return Ok(());
+    }
+
+    Err(Error::FailedPrecondition(format!(
+        "with those of the current run, the new run would have more than {CALLBACKS_MAX} callbacks or \
+         {CALLBACK_BYTES_MAX} bytes of them, which is the limit; terminate the current run first"
+    )))
 }
 
 /// Reapplies the events of the run `source` from the event id `from` on. Returns the run that continued it as new, if there is one.

@@ -120,7 +120,7 @@ fn add_from_client(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> A
 
 /// Adds a signal to an open run, unless the run is at its limits. The caller schedules a workflow task and saves the run.
 pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> ApplyResult<()> {
-    if run.record.signal_count >= limits::SIGNALS_MAX {
+    if run.record.signal_count >= i64::from(tx.context.limits.run.signals) {
         return Err(Error::invalid("exceeded workflow execution limit for signal events").into());
     }
     if run.is_full(tx) {

@@ -19,7 +19,7 @@ use mainstay_api::temporal::history::v1::{
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::RunId;
-use mainstay_base::limits::{HISTORY_COUNT_MAX, IMPORT_SIZE_MAX};
+use mainstay_base::limits::{HISTORY_COUNT_CEILING, IMPORT_SIZE_MAX};
 use mainstay_engine::{Row, Table, check_past, details_row, fast_forward};
 use prost::Message;
 
@@ -124,7 +124,7 @@ fn each_mistake_is_named() {
         ("wf", vec![large], "is too large"),
         (
             "wf",
-            vec![started.clone(); HISTORY_COUNT_MAX as usize + 1],
+            vec![started.clone(); HISTORY_COUNT_CEILING as usize + 1],
             "is too long",
         ),
     ] {

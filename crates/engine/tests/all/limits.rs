@@ -11,13 +11,16 @@ use mainstay_api::temporal::command::v1::{
     command::Attributes,
 };
 use mainstay_api::temporal::common::v1::{
-    ActivityType, Payload, Payloads, WorkflowExecution, WorkflowType,
+    ActivityType, Callback, Payload, Payloads, WorkflowExecution, WorkflowType, callback,
 };
-use mainstay_api::temporal::enums::v1::{CommandType, WorkflowExecutionStatus};
+use mainstay_api::temporal::enums::v1::{
+    CommandType, WorkflowExecutionStatus, WorkflowIdConflictPolicy,
+};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::update::v1::Acceptance;
+use mainstay_api::temporal::workflow::v1::OnConflictOptions;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{Limits, limits};
+use mainstay_base::{Limits, features, limits};
 use mainstay_engine::Table;
 use prost::Message;
 
@@ -483,4 +486,74 @@ fn signals_cannot_fill_a_history_until_it_ends_the_run() {
     assert!(send(0).is_ok(), "one that was accepted before is known");
     assert_eq!(run_status(&machine), WorkflowExecutionStatus::Running);
     assert_eq!(rebuild::check_all(&machine.store), Vec::<String>::new());
+}
+
+/// Resets a run to its first workflow task, and returns the id of the new run.
+fn reset(machine: &mut Machine, run_id: &str) -> Result<String, String> {
+    let request = api::ResetWorkflowExecutionRequest {
+        workflow_execution: Some(WorkflowExecution {
+            workflow_id: "wf".into(),
+            run_id: run_id.into(),
+        }),
+        workflow_task_finish_event_id: 4,
+        request_id: format!("reset-{}", machine.log_index),
+        ..Default::default()
+    };
+    let (reply, _) = machine.apply("wf", Op::Reset(request));
+    reply.map_err(|error| error.to_string())?;
+    Ok(machine.current("wf").unwrap().run_id)
+}
+
+/// Attaches to the current run more than half of the callbacks that it may have.
+fn attach_callbacks(machine: &mut Machine, name: &str) {
+    let callback = |number| Callback {
+        variant: Some(callback::Variant::Nexus(callback::Nexus {
+            url: format!("http://localhost/{name}/{number}"),
+            ..Default::default()
+        })),
+        ..Default::default()
+    };
+    let request = api::StartWorkflowExecutionRequest {
+        workflow_id: "wf".into(),
+        request_id: name.into(),
+        workflow_id_conflict_policy: WorkflowIdConflictPolicy::UseExisting as i32,
+        on_conflict_options: Some(OnConflictOptions {
+            attach_request_id: true,
+            attach_completion_callbacks: true,
+            ..Default::default()
+        }),
+        completion_callbacks: (0..=limits::CALLBACKS_MAX / 2).map(callback).collect(),
+        ..Default::default()
+    };
+    let start = log::StartWorkflow {
+        request: Some(request),
+    };
+    machine.apply("wf", Op::StartWorkflow(start)).0.unwrap();
+}
+
+#[test]
+fn a_reset_does_not_join_more_callbacks_than_a_run_may_have() {
+    for level in [features::LIMITS_ON_EVERY_WAY_IN - 1, features::NEWEST] {
+        let mut machine = Machine::at(level);
+        let token = begin(&mut machine);
+        complete(&mut machine, token, Vec::new());
+        let first_run = machine.current("wf").unwrap().run_id;
+
+        // Two branches of the first run get callbacks. The first one ends, so that the second does not take them over.
+        let ended_branch = reset(&mut machine, &first_run).unwrap();
+        attach_callbacks(&mut machine, "a");
+        let terminate = api::TerminateWorkflowExecutionRequest::default();
+        machine.apply("wf", Op::Terminate(terminate)).0.unwrap();
+        reset(&mut machine, &first_run).unwrap();
+        attach_callbacks(&mut machine, "b");
+
+        let joined = reset(&mut machine, &ended_branch);
+        let callback_count = machine.current("wf").unwrap().callback_count;
+        if level < features::LIMITS_ON_EVERY_WAY_IN {
+            assert_eq!((joined.is_ok(), callback_count), (true, 2_002));
+        } else {
+            assert!(joined.unwrap_err().contains("more than 2000 callbacks"));
+            assert_eq!(callback_count, 1_001);
+        }
+    }
 }

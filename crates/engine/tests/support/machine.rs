@@ -263,7 +263,11 @@ impl Machine {
             .collect();
         let (reply, changes) = self.apply(
             "",
-            Op::DeliverMessages(DeliverMessages { floors, messages }),
+            Op::DeliverMessages(DeliverMessages {
+                floors,
+                messages,
+                ..DeliverMessages::default()
+            }),
         );
         match reply.expect("messages are delivered").reply {
             Some(reply::Reply::MessageOutcomes(answered)) => (answered.outcomes, changes),

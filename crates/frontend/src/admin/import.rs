@@ -35,7 +35,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         } = request;
 
         let namespace = self.0.namespace_for_start(&request.namespace)?;
-        validate::workflow_id(&workflow_id)?;
+        validate::workflow_id(&workflow_id, self.0.blobs(&namespace).id_length())?;
         validate::length("Reason", &reason)?;
         validate::length("Identity", &identity)?;
         validate::request_id::<R>(&mut request_id)?;

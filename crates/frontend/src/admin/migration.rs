@@ -20,7 +20,7 @@ use prost::Message;
 use super::Admin;
 use super::import::adapt_start;
 use crate::status::{CallResult, Refusal, invalid};
-use crate::validate::{self, schedule, search_attributes, sizes};
+use crate::validate::{self, schedule, search_attributes};
 
 /// The most running workflows that an imported schedule may have. Each costs a log entry.
 const RUNNING_WORKFLOWS_MAX: usize = 100;
@@ -139,17 +139,18 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         };
         check_id(&namespace, &r.namespace_id)?;
 
+        let blobs = self.0.blobs(&namespace);
         match &mut copy.change {
             Some(Change::Run(run)) => {
-                validate::workflow_id(&entity)?;
+                validate::workflow_id(&entity, blobs.existing_id_length())?;
                 if let Some(first) = run.events.first_mut() {
                     adapt_start(first, &namespace);
                 }
                 self.mark_untrusted_tokens(caller, &mut run.events);
-                mainstay_engine::check_copy(&entity, run)?;
+                mainstay_engine::check_copy_under(&entity, run, blobs.limits, blobs.level)?;
             }
             Some(Change::RemovedRunId(id)) => {
-                validate::workflow_id(&entity)?;
+                validate::workflow_id(&entity, blobs.existing_id_length())?;
                 validate::run_id(id)?;
             }
             Some(Change::Schedule(copied)) => {
@@ -178,7 +179,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         entity: &str,
         copy: &mut ScheduleCopy,
     ) -> CallResult<()> {
-        schedule::id(&copy.schedule_id)?;
+        schedule::new_id(&copy.schedule_id, self.0.blobs(namespace))?;
         copy.run_id = copy
             .run_id
             .parse::<RunId>()
@@ -202,7 +203,9 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             self.0.blobs(namespace),
             level,
         )?;
-        sizes::memo(schedule_description.memo.as_ref())?;
+        self.0
+            .blobs(namespace)
+            .memo(schedule_description.memo.as_ref())?;
         search_attributes::normalise(
             &mut schedule_description.search_attributes,
             namespace,
@@ -217,7 +220,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             RUNNING_WORKFLOWS_MAX,
         )?;
         for WorkflowExecution { workflow_id, .. } in std::mem::take(&mut info.running_workflows) {
-            validate::workflow_id(&workflow_id)?;
+            validate::workflow_id(&workflow_id, self.0.blobs(namespace).existing_id_length())?;
             let current = WorkflowExecution {
                 workflow_id: workflow_id.clone(),
                 run_id: String::new(),

@@ -125,7 +125,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     ) -> CallResult<ResumeWorkflowResponse> {
         let namespace = self.0.namespace(&request.namespace)?;
         // Not `validate::workflow_id`: schedules and batch jobs are set aside, too, and their ids are reserved.
-        validate::required("WorkflowId", &request.workflow_id)?;
+        let length_max = self.0.blobs(&namespace).existing_id_length();
+        validate::required_name("WorkflowId", &request.workflow_id, length_max)?;
 
         self.0
             .execute(
@@ -144,7 +145,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     ) -> CallResult<RepairWorkflowResponse> {
         let namespace = self.0.namespace(&request.namespace)?;
         // Not `validate::workflow_id`: schedules are repaired, too, and their ids are reserved.
-        validate::required("WorkflowId", &request.workflow_id)?;
+        let length_max = self.0.blobs(&namespace).existing_id_length();
+        validate::required_name("WorkflowId", &request.workflow_id, length_max)?;
 
         let repair = Op::RepairRelation(request.repair.unwrap_or_default());
         self.0

@@ -11,13 +11,12 @@ use mainstay_api::temporal::enums::v1::{ExecutionType, ResetType};
 use mainstay_api::temporal::workflowservice::v1::{
     StartBatchOperationRequest, start_batch_operation_request::Operation,
 };
-use mainstay_base::limits::ID_LENGTH_MAX;
 use mainstay_engine::batch::target_type;
 use mainstay_visibility::Query;
 
 use crate::status::{CallResult, invalid};
 use crate::validate::sizes::Blobs;
-use crate::validate::{activity_options, standalone_activity, task_queue, workflow_options};
+use crate::validate::{self, activity_options, standalone_activity, task_queue, workflow_options};
 
 /// Checks a request to start a batch job. The caller checks the namespace.
 #[allow(deprecated)]
@@ -25,7 +24,7 @@ pub(crate) fn start(request: &StartBatchOperationRequest, blobs: Blobs) -> CallR
     if request.job_id.is_empty() {
         return Err(invalid("JobId is not set on request."));
     }
-    if request.job_id.len() > ID_LENGTH_MAX {
+    if request.job_id.len() > blobs.limits.run.lasting_id_length() {
         return Err(invalid("WorkflowId exceeds length limit."));
     }
 
@@ -112,6 +111,9 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
             Err(invalid("must provide signal name"))
         }
         Operation::SignalOperation(o) => {
+            if blobs.checks_every_field() {
+                validate::name("SignalName", &o.signal, blobs.id_length())?;
+            }
             blobs.check(o.input.as_ref())?;
             blobs.check(o.header.as_ref())
         }

@@ -99,7 +99,11 @@ pub(crate) fn too_large(size: impl std::fmt::Display, limit: usize) -> String {
 
 /// The hint that is added to a refusal when the configured limit needs a higher feature level.
 pub(crate) fn needs_level() -> String {
-    let needed = features::LARGE_PAYLOADS;
+    needs_level_of(features::LARGE_PAYLOADS)
+}
+
+/// The same for a limit that can be set from the feature level `needed` on.
+pub(crate) fn needs_level_of(needed: u32) -> String {
     format!(
         "The configured limit needs feature level {needed}; `mainstay cluster upgrade` tells what keeps it from rising."
     )

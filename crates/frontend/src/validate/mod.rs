@@ -12,6 +12,7 @@ pub(crate) mod message_size;
 pub(crate) mod nexus_operation;
 pub(crate) mod priority;
 pub(crate) mod retry;
+pub(crate) mod run_limits;
 pub(crate) mod schedule;
 pub(crate) mod search_attributes;
 pub(crate) mod sizes;
@@ -30,9 +31,14 @@ use mainstay_runtime::Runtime;
 
 use crate::status::{CallResult, invalid};
 
-/// Checks the length of an id or a name, which may be empty. Like Temporal, it counts bytes.
+/// Checks the length of a text whose limit is no setting, such as an identity or a request id. It may be empty.
 pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
-    if value.len() > ID_LENGTH_MAX {
+    name(field, value, ID_LENGTH_MAX)
+}
+
+/// Checks the length of an id or a name, which may be empty. Like Temporal, it counts bytes.
+pub(crate) fn name(field: &str, value: &str, limit: usize) -> CallResult<()> {
+    if value.len() > limit {
         return Err(invalid(format!("{field} length exceeds limit.")));
     }
     Ok(())
@@ -50,25 +56,34 @@ pub(crate) fn at_most(field: &str, amount: usize, unit: &str, limit: usize) -> C
 
 /// Checks that an id or a name is neither empty nor too long.
 pub(crate) fn required(field: &str, value: &str) -> CallResult<()> {
+    required_name(field, value, ID_LENGTH_MAX)
+}
+
+/// Like [`required`], with another limit.
+pub(crate) fn required_name(field: &str, value: &str, limit: usize) -> CallResult<()> {
+    is_set(field, value)?;
+    name(field, value, limit)
+}
+
+/// Checks that a text is not empty.
+pub(crate) fn is_set(field: &str, value: &str) -> CallResult<()> {
     if value.is_empty() {
         return Err(invalid(format!("{field} is not set on request.")));
     }
-    length(field, value)
+    Ok(())
 }
 
 /// Checks a workflow id like [`required`], but with Temporal's text for one that is too long.
-pub(crate) fn workflow_id(value: &str) -> CallResult<()> {
-    if value.is_empty() {
-        return Err(invalid("WorkflowId is not set on request."));
-    }
-    workflow_id_length(value.len())
+pub(crate) fn workflow_id(value: &str, limit: usize) -> CallResult<()> {
+    is_set("WorkflowId", value)?;
+    workflow_id_length(value.len(), limit)
 }
 
 /// Checks the length of a workflow id in bytes. The id itself need not have been built yet.
-pub(crate) fn workflow_id_length(length: usize) -> CallResult<()> {
-    if length > ID_LENGTH_MAX {
+pub(crate) fn workflow_id_length(length: usize, limit: usize) -> CallResult<()> {
+    if length > limit {
         return Err(invalid(format!(
-            "WorkflowId exceeds maximum allowed length ({length}/{ID_LENGTH_MAX})"
+            "WorkflowId exceeds maximum allowed length ({length}/{limit})"
         )));
     }
     Ok(())
@@ -152,10 +167,10 @@ mod tests {
             "SignalName length exceeds limit."
         );
         assert_eq!(
-            text(workflow_id(&long)),
+            text(workflow_id(&long, ID_LENGTH_MAX)),
             "WorkflowId exceeds maximum allowed length (1001/1000)"
         );
-        assert_eq!(text(workflow_id(&long[1..])), "");
+        assert_eq!(text(workflow_id(&long[1..], ID_LENGTH_MAX)), "");
         assert_eq!(text(run_id("not-a-uuid")), "Invalid RunId.");
         assert_eq!(text(run_id("")), "");
     }

@@ -15,12 +15,17 @@ use crate::validate::{self, callbacks, search_attributes, times};
 
 /// Checks the length of a field that may be empty, with the text that standalone executions use.
 pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
-    match value.len() {
-        ..=ID_LENGTH_MAX => Ok(()),
-        length => Err(invalid(format!(
-            "{field} exceeds length limit. Length={length} Limit={ID_LENGTH_MAX}"
-        ))),
+    length_within(field, value, ID_LENGTH_MAX)
+}
+
+fn length_within(field: &str, value: &str, limit: usize) -> CallResult<()> {
+    let length = value.len();
+    if length > limit {
+        return Err(invalid(format!(
+            "{field} exceeds length limit. Length={length} Limit={limit}"
+        )));
     }
+    Ok(())
 }
 
 /// Checks that a field is neither empty nor too long.
@@ -79,6 +84,15 @@ pub(crate) fn normalise_start(
     required("endpoint", &r.endpoint)?;
     required("service", &r.service)?;
     required("operation", &r.operation)?;
+
+    // The namespace may have a lower limit for the names of a new operation.
+    for (field, name) in [
+        ("operation_id", &r.operation_id),
+        ("service", &r.service),
+        ("operation", &r.operation),
+    ] {
+        length_within(field, name, blobs.limits.run.lasting_id_length())?;
+    }
 
     for (field, timeout) in [
         (

@@ -5,17 +5,16 @@ use mainstay_api::temporal::enums::v1::WorkflowIdReusePolicy as Reuse;
 use mainstay_api::temporal::schedule::v1::{Schedule, SchedulePatch, schedule_action::Action};
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_base::EntityKind;
-use mainstay_base::limits::SCHEDULE_RULES_MAX;
+use mainstay_base::limits::{ID_LENGTH_MAX, PAUSE_NOTE_LENGTH_MAX, SCHEDULE_RULES_MAX};
 use mainstay_calendar::Spec;
 use mainstay_engine::Error;
 
 use crate::status::{CallResult, Refusal, invalid};
-use crate::validate::sizes::{self, Blobs};
+use crate::validate::sizes::Blobs;
 use crate::validate::{
-    at_most, search_attributes, start, task_queue, versioning, workflow_id_length,
+    at_most, priority, search_attributes, start, versioning, workflow_id_length,
 };
 
-const NOTES_LENGTH_MAX: usize = 1_000;
 /// The length of the timestamp that a schedule appends to the id of each workflow that it starts.
 const TIME_SUFFIX_LENGTH: usize = "-2009-11-10T23:00:00Z".len();
 
@@ -26,7 +25,18 @@ pub(crate) fn id(schedule_id: &str) -> CallResult<()> {
             "Can't load workflow execution. WorkflowId not set.",
         ));
     }
-    workflow_id_length(EntityKind::Schedule.entity_id(schedule_id).len())
+    workflow_id_length(
+        EntityKind::Schedule.entity_id(schedule_id).len(),
+        ID_LENGTH_MAX,
+    )
+}
+
+/// Like [`id`], for a schedule that is being created.
+pub(crate) fn new_id(schedule_id: &str, blobs: Blobs) -> CallResult<()> {
+    id(schedule_id)?;
+
+    let length = EntityKind::Schedule.entity_id(schedule_id).len();
+    workflow_id_length(length, blobs.limits.run.lasting_id_length())
 }
 
 /// Checks a schedule at the feature level in force, and normalises its action, if it has one.
@@ -90,14 +100,27 @@ pub(crate) fn patch(patch: Option<&SchedulePatch>) -> CallResult<()> {
     let Some(patch) = patch else {
         return Err(invalid("Patch is not set on request."));
     };
-    if patch.pause.len() > NOTES_LENGTH_MAX || patch.unpause.len() > NOTES_LENGTH_MAX {
-        return Err(invalid("Schedule notes exceeds limit."));
+    notes(patch)?;
+    backfills(patch)
+}
+
+/// Checks the patch that comes with a new schedule.
+pub(crate) fn initial_patch(patch: &SchedulePatch, blobs: Blobs) -> CallResult<()> {
+    if blobs.checks_every_field() {
+        notes(patch)?;
     }
     backfills(patch)
 }
 
-/// Checks the number of backfills in a patch, which may be the initial patch of a new schedule.
-pub(crate) fn backfills(patch: &SchedulePatch) -> CallResult<()> {
+fn notes(patch: &SchedulePatch) -> CallResult<()> {
+    if patch.pause.len().max(patch.unpause.len()) > PAUSE_NOTE_LENGTH_MAX {
+        return Err(invalid("Schedule notes exceeds limit."));
+    }
+    Ok(())
+}
+
+/// Checks the number of backfills in a patch.
+fn backfills(patch: &SchedulePatch) -> CallResult<()> {
     at_most(
         "backfill_request",
         patch.backfill_request.len(),
@@ -112,14 +135,23 @@ fn action(
     namespace: &NamespaceRecord,
     blobs: Blobs,
 ) -> CallResult<()> {
-    workflow_id_length(workflow.workflow_id.len() + TIME_SUFFIX_LENGTH)?;
+    workflow_id_length(
+        workflow.workflow_id.len() + TIME_SUFFIX_LENGTH,
+        blobs.id_length(),
+    )?;
     start::workflow_type(
         workflow.workflow_type.as_ref(),
         "WorkflowType is not set on request.",
+        blobs.id_length(),
     )?;
     workflow.task_queue.get_or_insert_default();
-    task_queue::normalise_target(&mut workflow.task_queue)?;
+    blobs.workflow_queue(&mut workflow.task_queue)?;
     versioning::at_start(workflow.versioning_override.as_ref())?;
+    if let Some(given) = &workflow.priority
+        && blobs.checks_every_field()
+    {
+        priority::fairness_key(&given.fairness_key)?;
+    }
 
     start::Timeouts {
         execution: &mut workflow.workflow_execution_timeout,
@@ -142,7 +174,7 @@ fn action(
 
     blobs.check(workflow.input.as_ref())?;
     blobs.check(workflow.header.as_ref())?;
-    sizes::memo(workflow.memo.as_ref())?;
+    blobs.memo(workflow.memo.as_ref())?;
     search_attributes::normalise(&mut workflow.search_attributes, namespace, blobs)
 }
 

@@ -1,10 +1,10 @@
 //! Sizes of what clients store.
 
 use mainstay_api::temporal::command::v1::Command;
-use mainstay_api::temporal::common::v1::{Link, Memo};
+use mainstay_api::temporal::common::v1::Link;
 use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::failure::v1::{Failure, ServerFailureInfo};
-use mainstay_base::limits::{COMMAND_SIZE_MAX, LINK_SIZE_MAX, LINKS_MAX, MEMO_SIZE_MAX};
+use mainstay_base::limits::{COMMAND_SIZE_MAX, LINK_SIZE_MAX, LINKS_MAX};
 use prost::Message;
 
 use crate::status::{CallResult, invalid};
@@ -72,14 +72,6 @@ pub(crate) fn commands(commands: &[Command]) -> CallResult<()> {
                 "commands[{at}] has {size} bytes, and the limit is {COMMAND_SIZE_MAX}"
             )));
         }
-    }
-    Ok(())
-}
-
-/// Checks the size of a memo.
-pub(crate) fn memo(value: Option<&Memo>) -> CallResult<()> {
-    if value.is_some_and(|value| value.encoded_len() > MEMO_SIZE_MAX) {
-        return Err(invalid("Memo size exceeds limit."));
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use mainstay_calendar::CronSchedule;
 use prost_types::Duration;
 
 use crate::status::{CallResult, invalid};
-use crate::validate::{length, retry, times};
+use crate::validate::{self, retry, times};
 
 /// The three timeouts of a workflow, borrowed from the request that starts it.
 pub(crate) struct Timeouts<'a> {
@@ -63,12 +63,16 @@ pub(crate) fn cron(level: u32, text: &str) -> CallResult<()> {
 }
 
 /// Checks the name of a workflow type. `missing` is the error text for an absent or empty name.
-pub(crate) fn workflow_type(value: Option<&WorkflowType>, missing: &str) -> CallResult<()> {
+pub(crate) fn workflow_type(
+    value: Option<&WorkflowType>,
+    missing: &str,
+    length_max: usize,
+) -> CallResult<()> {
     let name = value.map(|t| t.name.as_str()).unwrap_or_default();
     if name.is_empty() {
         return Err(invalid(missing));
     }
-    length("WorkflowType", name)
+    validate::name("WorkflowType", name, length_max)
 }
 
 /// Refuses the combinations of a workflow id reuse policy and a conflict policy that Temporal

@@ -90,7 +90,12 @@ fn name(name: &str) -> CallResult<()> {
     if name.is_empty() {
         return Err(invalid("missing task queue name"));
     }
-    if name.len() > ID_LENGTH_MAX {
+    length(name, ID_LENGTH_MAX)
+}
+
+/// Checks that a queue's name has at most `limit` bytes.
+pub(crate) fn length(name: &str, limit: usize) -> CallResult<()> {
+    if name.len() > limit {
         return Err(invalid("taskQueue length exceeds limit"));
     }
     Ok(())

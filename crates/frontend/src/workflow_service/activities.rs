@@ -37,6 +37,18 @@ struct Closer {
     worker: Option<WorkerVersionStamp>,
 }
 
+impl Closer {
+    /// Checks the build id, which the activity's event stores. A poll with such an id is refused, too.
+    fn check(&self, blobs: sizes::Blobs) -> CallResult<()> {
+        match &self.worker {
+            Some(worker) if blobs.checks_every_field() => {
+                validate::versioning::named_build(&worker.build_id, false)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 impl<R: Runtime, S: Service> Frontend<R, S> {
     /// Long-polls for an activity task, and returns it with its task token. The response is empty if none came in time.
     #[allow(deprecated)]
@@ -156,6 +168,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         result: Option<Payloads>,
         closer: Closer,
     ) -> CallResult<()> {
+        closer.check(self.blobs(&address.namespace))?;
         let Closer { identity, worker } = closer;
         let ActivityAddress {
             namespace,
@@ -195,6 +208,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         mut last_heartbeat_details: Option<Payloads>,
         closer: Closer,
     ) -> CallResult<Vec<Failure>> {
+        closer.check(self.blobs(&address.namespace))?;
         let Closer { identity, worker } = closer;
         let ActivityAddress {
             namespace,

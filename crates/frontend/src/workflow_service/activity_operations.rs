@@ -25,7 +25,7 @@ use prost_types::Duration;
 
 use super::{Call, Frontend, unexpected};
 use crate::status::{CallResult, invalid};
-use crate::validate::{self, activity_options, standalone_activity, times};
+use crate::validate::{self, activity_options, run_limits, standalone_activity, times};
 
 /// The activities that a request selects.
 struct ActivitySelection {
@@ -34,6 +34,8 @@ struct ActivitySelection {
     identity: String,
     /// It is set if and only if the activity is a standalone one. Then the execution's id is that of its entity.
     request_id: Option<String>,
+    /// Whether a newer method has made it.
+    is_single: bool,
 }
 
 impl ActivitySelection {
@@ -44,7 +46,7 @@ impl ActivitySelection {
         identity: String,
     ) -> CallResult<Self> {
         let execution = execution.cloned().unwrap_or_default();
-        validate::workflow_id(&execution.workflow_id)?;
+        validate::is_set("WorkflowId", &execution.workflow_id)?;
         validate::loaded_run_id(&execution.run_id)?;
         validate::length("Identity", &identity)?;
 
@@ -54,6 +56,7 @@ impl ActivitySelection {
             which: which.ok_or_else(missing)?,
             identity,
             request_id: None,
+            is_single: false,
         })
     }
 
@@ -78,13 +81,13 @@ impl ActivitySelection {
                 which: Which::Id(activity_id),
                 identity,
                 request_id: Some(request_id),
+                is_single: true,
             });
         }
 
         if activity_id.is_empty() {
             return Err(invalid("activity ID is required"));
         }
-        validate::length("ActivityId", &activity_id)?;
         validate::run_id(&run_id).map_err(|_| invalid("invalid run id: must be a valid UUID"))?;
         let execution = WorkflowExecution {
             workflow_id,
@@ -96,6 +99,7 @@ impl ActivitySelection {
             which: Which::Id(activity_id),
             identity,
             request_id: None,
+            is_single: true,
         })
     }
 }
@@ -121,11 +125,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             which,
             identity,
             request_id,
+            is_single,
         } = selection?;
         // A selection has a request id if and only if its activity is a standalone one.
         if request_id.is_some() {
             self.require_standalone_activities(&namespace)?;
         }
+
+        // As in Temporal, the newer methods check the length of the activity's id, and the older ones that of the workflow's.
+        let length_max = self.blobs(&namespace).existing_id_length();
+        let length_check = match &which {
+            Which::Id(id) if is_single => validate::name("ActivityId", id, length_max),
+            _ => validate::workflow_id(&execution.workflow_id, length_max),
+        };
 
         let op = OperateActivities {
             run_id: execution.run_id,
@@ -141,6 +153,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             Op::OperateActivities(op),
         )
         .await
+        .map_err(|refusal| run_limits::explain_missing(refusal, length_check))
     }
 
     /// Changes the options of the selected activities, and returns the options that result.

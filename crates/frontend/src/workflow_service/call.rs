@@ -23,7 +23,7 @@ use crate::exchange::EncodedRequest;
 use crate::method::Method;
 use crate::status::{Refusal, status_of};
 use crate::trace;
-use crate::validate::message_size;
+use crate::validate::{message_size, run_limits};
 
 /// The clients that show histories to people. They are shown only events that are written.
 const CLIENTS_FOR_PEOPLE: [&str; 2] = ["temporal-cli", "temporal-ui"];
@@ -133,6 +133,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let about = self.about(&*request);
         let mut audit = self.begin_audit(policy, &origin, &about);
 
+        let level = self.service.feature_level();
+        let are_limits_held_down =
+            run_limits::is_held_down(&self.config, request.namespace(), level);
+
         let admitted = self
             .authorize(policy, &origin, &*request)
             .and_then(|()| {
@@ -168,6 +172,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             Err(Refusal::Error(Error::NamespaceNotFound(named))) => {
                 Err(self.confirm_unknown(named).await)
             }
+            Err(refusal) if are_limits_held_down => Err(run_limits::with_level_hint(refusal)),
             answer => answer,
         };
 

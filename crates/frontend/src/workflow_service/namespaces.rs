@@ -17,7 +17,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     RegisterNamespaceRequest, RegisterNamespaceResponse, UpdateNamespaceRequest,
     UpdateNamespaceResponse,
 };
-use mainstay_base::limits::{LIST_PAGE_SIZE_MAX, MEMO_SIZE_MAX, NAMESPACE_SIZE_MAX};
+use mainstay_base::limits::{LIST_PAGE_SIZE_MAX, NAMESPACE_SIZE_MAX};
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{Knob, RunId, Timestamp};
 use mainstay_engine::Error;
@@ -644,7 +644,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 }),
                 limits: Some(Limits {
                     blob_size_limit_error: self.blobs(namespace).size_max as i64,
-                    memo_size_limit_error: MEMO_SIZE_MAX as i64,
+                    memo_size_limit_error: self.blobs(namespace).limits.run.memo_size.into(),
                     workflow_task_completion_size_limit_error: if switches.completion_pages {
                         limits.worker_response_size_max() as i64
                     } else {

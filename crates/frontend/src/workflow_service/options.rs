@@ -22,7 +22,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         // The workflow id is checked before the options, and the rest of the execution after them.
         let named = request.workflow_execution.as_ref();
-        validate::workflow_id(named.map_or("", |execution| &execution.workflow_id))?;
+        validate::is_set(
+            "WorkflowId",
+            named.map_or("", |execution| &execution.workflow_id),
+        )?;
         workflow_options::check(
             request.workflow_execution_options.as_ref(),
             request.update_mask.as_ref(),
@@ -33,11 +36,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("Identity", &request.identity)?;
 
         let op = Op::UpdateOptions(request);
-        match self
-            .execute(&namespace, &execution.workflow_id, op)
-            .await?
-            .reply
-        {
+        let workflow_id = &execution.workflow_id;
+        let reply = self
+            .execute(&namespace, workflow_id, op)
+            .await
+            .map_err(|refusal| {
+                self.blobs(&namespace)
+                    .explain_missing_workflow(refusal, workflow_id)
+            })?;
+        match reply.reply {
             Some(reply::Reply::UpdateOptions(response)) => Ok(response),
             other => unexpected(other),
         }

@@ -39,7 +39,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         let workflow_id = request.workflow_id.clone();
         self.execute(&namespace, &workflow_id, Op::PauseWorkflow(request))
-            .await?;
+            .await
+            .map_err(|refusal| {
+                self.blobs(&namespace)
+                    .explain_missing_workflow(refusal, &workflow_id)
+            })?;
         Ok(PauseWorkflowExecutionResponse::default())
     }
 
@@ -60,7 +64,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         let workflow_id = request.workflow_id.clone();
         self.execute(&namespace, &workflow_id, Op::UnpauseWorkflow(request))
-            .await?;
+            .await
+            .map_err(|refusal| {
+                self.blobs(&namespace)
+                    .explain_missing_workflow(refusal, &workflow_id)
+            })?;
         Ok(UnpauseWorkflowExecutionResponse::default())
     }
 }
@@ -73,7 +81,7 @@ fn check(
     request_id: &str,
     identity: &str,
 ) -> CallResult<()> {
-    validate::workflow_id(workflow_id)?;
+    validate::is_set("WorkflowId", workflow_id)?;
     validate::run_id(run_id)?;
 
     for (name, value) in [

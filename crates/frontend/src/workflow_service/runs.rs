@@ -17,7 +17,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution_by_id(request.workflow_execution.as_ref())?;
-        validate::required("SignalName", &request.signal_name)?;
+        let length_max = self.blobs(&namespace).id_length();
+        validate::required_name("SignalName", &request.signal_name, length_max)?;
         validate::length("Identity", &request.identity)?;
         validate::request_id::<R>(&mut request.request_id)?;
         sizes::links(&request.links)?;

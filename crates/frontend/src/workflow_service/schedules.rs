@@ -9,7 +9,7 @@ use mainstay_runtime::Runtime;
 use super::visibility::{entries, page_size};
 use super::{Call, Frontend, unexpected};
 use crate::status::{CallResult, invalid};
-use crate::validate::{self, schedule, search_attributes, sizes};
+use crate::validate::{self, schedule, search_attributes};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) async fn create_schedule(
@@ -18,7 +18,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<CreateScheduleResponse> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
-        schedule::id(&request.schedule_id)?;
+        schedule::new_id(&request.schedule_id, self.blobs(&namespace))?;
         validate::required("RequestId", &request.request_id)?;
         validate::length("Identity", &request.identity)?;
 
@@ -26,9 +26,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let level = self.service.feature_level();
         schedule::definition(definition, &namespace, self.blobs(&namespace), level)?;
         if let Some(patch) = &request.initial_patch {
-            schedule::backfills(patch)?;
+            schedule::initial_patch(patch, self.blobs(&namespace))?;
         }
-        sizes::memo(request.memo.as_ref())?;
+        self.blobs(&namespace).memo(request.memo.as_ref())?;
         search_attributes::normalise(
             &mut request.search_attributes,
             &namespace,
@@ -69,7 +69,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let definition = request.schedule.get_or_insert_default();
         let level = self.service.feature_level();
         schedule::definition(definition, &namespace, self.blobs(&namespace), level)?;
-        sizes::memo(request.memo.as_ref())?;
+        self.blobs(&namespace).memo(request.memo.as_ref())?;
 
         // An empty set of search attributes clears them, unlike a missing one. Normalising must not lose that difference.
         let has_search_attributes = request.search_attributes.is_some();

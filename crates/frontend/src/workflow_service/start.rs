@@ -14,9 +14,7 @@ use super::workflow_tasks::with_token;
 use super::{Call, Frontend, unexpected};
 use crate::status::{CallResult, invalid};
 use crate::validate::sizes::{self, Blobs};
-use crate::validate::{
-    self, callbacks, priority, search_attributes, start, task_queue, versioning,
-};
+use crate::validate::{self, callbacks, priority, search_attributes, start, versioning};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     /// Validates and starts a workflow. For an eager start, the response includes the first workflow task.
@@ -92,15 +90,16 @@ pub(super) fn normalise_start<R: Runtime>(
     blobs: Blobs,
     service: &impl Service,
 ) -> CallResult<()> {
-    validate::workflow_id(&request.workflow_id)?;
+    validate::workflow_id(&request.workflow_id, blobs.id_length())?;
     start::retry_policy(&mut request.retry_policy)?;
     start::delay(&request.cron_schedule, &mut request.workflow_start_delay)?;
     start::cron(service.feature_level(), &request.cron_schedule)?;
     start::workflow_type(
         request.workflow_type.as_ref(),
         "WorkflowType is not set on request.",
+        blobs.id_length(),
     )?;
-    task_queue::normalise_target(&mut request.task_queue)?;
+    blobs.workflow_queue(&mut request.task_queue)?;
 
     start::Timeouts {
         execution: &mut request.workflow_execution_timeout,
@@ -121,7 +120,7 @@ pub(super) fn normalise_start<R: Runtime>(
     blobs.check(request.header.as_ref())?;
     blobs.check(request.last_completion_result.as_ref())?;
     blobs.check(request.continued_failure.as_ref())?;
-    sizes::memo(request.memo.as_ref())?;
+    blobs.memo(request.memo.as_ref())?;
 
     priority::check(request.priority.as_ref())?;
     versioning::at_start(request.versioning_override.as_ref())?;
@@ -136,13 +135,17 @@ pub(super) fn normalise_signal_with_start<R: Runtime>(
     blobs: Blobs,
     level: u32,
 ) -> CallResult<()> {
-    validate::workflow_id(&request.workflow_id)?;
+    validate::workflow_id(&request.workflow_id, blobs.id_length())?;
     if request.signal_name.is_empty() {
         return Err(invalid("signal not set"));
     }
-    validate::length("SignalName", &request.signal_name)?;
-    start::workflow_type(request.workflow_type.as_ref(), "workflow type not set")?;
-    task_queue::normalise_target(&mut request.task_queue)?;
+    validate::name("SignalName", &request.signal_name, blobs.id_length())?;
+    start::workflow_type(
+        request.workflow_type.as_ref(),
+        "workflow type not set",
+        blobs.id_length(),
+    )?;
+    blobs.workflow_queue(&mut request.task_queue)?;
     validate::length("Identity", &request.identity)?;
     validate::request_id::<R>(&mut request.request_id)?;
 
@@ -173,7 +176,7 @@ pub(super) fn normalise_signal_with_start<R: Runtime>(
     blobs.check(request.input.as_ref())?;
     blobs.check(request.signal_input.as_ref())?;
     blobs.check(request.header.as_ref())?;
-    sizes::memo(request.memo.as_ref())?;
+    blobs.memo(request.memo.as_ref())?;
 
     priority::check(request.priority.as_ref())?;
     versioning::at_start(request.versioning_override.as_ref())?;

@@ -49,7 +49,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<UpdateWorkflowExecutionResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
-        normalise_update::<R>(&mut request)?;
+        normalise_update::<R>(&mut request, self.blobs(&namespace))?;
         let attachment = self.callbacks_of(&namespace, &mut request)?;
         // An update that is complete already needs no callbacks if the caller waits only for its acceptance.
         let attachment = self.unless_complete(&namespace, attachment, &request).await;
@@ -159,7 +159,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         )
         .and_then(|()| self.check_skipping(&namespace, start.time_skipping_config.as_ref()))
         .map(|()| start.workflow_id.clone());
-        let valid_update = normalise_update_part::<R>(&mut update, valid_start.as_ref().ok());
+        let valid_update = normalise_update_part::<R>(
+            &mut update,
+            valid_start.as_ref().ok(),
+            self.blobs(&namespace),
+        );
         let valid_update = valid_update.and_then(|()| self.callbacks_of(&namespace, &mut update));
         // A part that is valid itself is reported as aborted.
         let part = |refused: Option<Refusal>| refused.map_or(Part::Aborted, Part::Refused);
@@ -420,8 +424,9 @@ fn normalise_start_part<R: Runtime>(
 fn normalise_update_part<R: Runtime>(
     update: &mut UpdateWorkflowExecutionRequest,
     started: Option<&String>,
+    blobs: Blobs,
 ) -> CallResult<()> {
-    normalise_update::<R>(update)?;
+    normalise_update::<R>(update, blobs)?;
 
     if !update.first_execution_run_id.is_empty() {
         return Err(invalid("FirstExecutionRunId is not allowed."));
@@ -439,7 +444,10 @@ fn normalise_update_part<R: Runtime>(
 }
 
 /// Validates an update, and fills in its id and the stage to wait for.
-fn normalise_update<R: Runtime>(update: &mut UpdateWorkflowExecutionRequest) -> CallResult<()> {
+fn normalise_update<R: Runtime>(
+    update: &mut UpdateWorkflowExecutionRequest,
+    blobs: Blobs,
+) -> CallResult<()> {
     update.workflow_execution = Some(validate::execution_by_id(
         update.workflow_execution.as_ref(),
     )?);
@@ -459,6 +467,10 @@ fn normalise_update<R: Runtime>(update: &mut UpdateWorkflowExecutionRequest) -> 
     };
     if input.name.is_empty() {
         return Err(invalid("Update name is not set on request."));
+    }
+
+    if blobs.checks_every_field() {
+        validate::sizes::links(&request.links)?;
     }
 
     let policy = update.wait_policy.get_or_insert_with(WaitPolicy::default);

@@ -217,7 +217,11 @@ async fn exchange<R: Runtime>(
     let tasks = &node.state().meter.tasks;
     sometimes!(!messages.is_empty(), "outbox: about to deliver");
     let floors = batch.low_water_marks.clone();
-    let deliver = Op::DeliverMessages(DeliverMessages { floors, messages });
+    let deliver = Op::DeliverMessages(DeliverMessages {
+        floors,
+        messages,
+        ..DeliverMessages::default()
+    });
     let reply = propose::propose(
         node,
         destination,

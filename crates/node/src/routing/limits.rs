@@ -1,8 +1,12 @@
 //! Which limits a leader puts into an entry.
 
+use std::collections::BTreeSet;
+
+use mainstay_api::log::ReceiverLimits;
+use mainstay_api::record::EntityMessage;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
-use mainstay_base::Limits;
 use mainstay_base::limits::GRPC_MESSAGE_SIZE_MAX;
+use mainstay_base::{Limits, features};
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use prost::Message;
@@ -26,6 +30,28 @@ pub(crate) fn of_namespace<R: Runtime>(node: &Node<R>, namespace_id: &str, level
             .unwrap_or(server),
     };
     limits.at_level(level)
+}
+
+/// The limits of each namespace that `messages` go to. Empty if those of the entry are right for all of them, or if the
+/// feature level cannot carry any.
+pub(crate) fn of_receivers<R: Runtime>(
+    node: &Node<R>,
+    messages: &[EntityMessage],
+    level: u32,
+) -> Vec<ReceiverLimits> {
+    let has_overrides = node.config().namespace_limits.largest().is_some();
+    if !has_overrides || level < features::CONFIGURED_RUN_LIMITS {
+        return Vec::new();
+    }
+
+    let namespace_ids: BTreeSet<&str> = messages
+        .iter()
+        .map(|message| message.namespace_id.as_str())
+        .collect();
+    namespace_ids
+        .into_iter()
+        .map(|id| ReceiverLimits::new(id, &of_namespace(node, id, level)))
+        .collect()
 }
 
 /// Refuses a workflow task completion that is above this leader's size limit, and that a node with other settings has

@@ -442,7 +442,7 @@ pub(crate) fn uncancellable<R: Runtime, T: Send + 'static>(
 }
 
 /// Encodes a command as a log entry, with the only time and randomness that applying it may use.
-fn stamped<R: Runtime>(node: &Node<R>, command: Command, proposal: Proposal) -> Bytes {
+fn stamped<R: Runtime>(node: &Node<R>, mut command: Command, proposal: Proposal) -> Bytes {
     let seed = R::random();
     // An entry carries the feature level by which it is applied. The entry that raises the level has the new one.
     let version = match &command.op {
@@ -455,6 +455,10 @@ fn stamped<R: Runtime>(node: &Node<R>, command: Command, proposal: Proposal) -> 
     );
 
     let limits = limits::of_namespace(node, &command.namespace_id, version);
+    if let Some(Op::DeliverMessages(delivery)) = &mut command.op {
+        delivery.receiver_limits = limits::of_receivers(node, &delivery.messages, version);
+    }
+
     let entry = Entry {
         command_id: proposal.command_id,
         may_repeat: proposal.may_repeat,

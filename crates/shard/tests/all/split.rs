@@ -395,8 +395,8 @@ impl World {
                 let to = if late { SOURCE } else { right };
                 let (source_slot, sequence) = (message.source_slot, message.sequence);
                 let deliver = log::DeliverMessages {
-                    floors: Vec::new(),
                     messages: vec![message],
+                    ..Default::default()
                 };
                 let reply = self.at(to, Op::DeliverMessages(deliver)).expect("answers");
                 let Some(reply::Reply::MessageOutcomes(mut answered)) = reply.reply else {

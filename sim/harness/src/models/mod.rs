@@ -19,6 +19,7 @@ mod import;
 pub(crate) mod list_filters;
 mod nexus;
 mod rules;
+mod run_limits;
 mod schedule;
 mod settings;
 mod successors;
@@ -68,12 +69,14 @@ pub enum Model {
     Rules,
     /// Runs that follow by cron or a retry.
     Successors,
+    /// Drawn limits of runs, met by calls, commands, messages and imports.
+    RunLimits,
     /// A few written cases, in place of random steps. They join `swarm` by their focus, and are not in [`Self::ALL`].
     Cases(Topic),
 }
 
 impl Model {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Activity,
         Self::StandaloneActivity,
         Self::Workflow,
@@ -89,6 +92,7 @@ impl Model {
         Self::Import,
         Self::Rules,
         Self::Successors,
+        Self::RunLimits,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -108,6 +112,7 @@ impl Model {
             Self::Import => "import-model",
             Self::Rules => "rules-model",
             Self::Successors => "successors-model",
+            Self::RunLimits => "run-limits-model",
             Self::Cases(topic) => topic.namespace(),
         }
     }
@@ -141,6 +146,7 @@ impl Model {
                 Self::Import => import::play(episode).await,
                 Self::Rules => rules::play(episode).await,
                 Self::Successors => successors::play(episode).await,
+                Self::RunLimits => run_limits::play(episode).await,
                 Self::Cases(topic) => topic.play_some(&connections).await,
             };
             sometimes!(ended.is_some(), "model: episode completed");

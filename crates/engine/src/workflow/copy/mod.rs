@@ -20,8 +20,8 @@ use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::workflow_task;
 use crate::workflow::{lifecycle, reset, time_skipping};
 use crate::{ApplyResult, Error};
-pub use read::check;
 use read::{CheckedCopy, Closed};
+pub use read::{check, check_under};
 
 /// Stores the copy of a run, and replaces an earlier copy of it. A copy with fewer events than the stored one is ignored.
 pub(crate) fn put(tx: &mut Transaction<'_>, copy: &RunCopy) -> ApplyResult<()> {

@@ -20,10 +20,10 @@ use crate::state::event::Attributes;
 use crate::state::store::{EmptyStore, EntityKey, Fault};
 use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task;
-use crate::workflow::import;
 use crate::workflow::past::{self, Past, Purpose};
 use crate::workflow::replay::{ReplayState, SeenRequest};
-use crate::{ApplyResult, Context, Error, Stop};
+use crate::workflow::{import, imported_limits};
+use crate::{ApplyResult, Context, Error, Limits, Stop};
 
 /// A validated copy, ready to be stored.
 pub(super) struct CheckedCopy {
@@ -49,11 +49,34 @@ pub(super) struct Closed {
 /// # Errors
 /// The refusal that applying it would give, as far as that does not depend on stored runs.
 pub fn check(workflow_id: &str, copy: &RunCopy) -> Result<(), Error> {
+    check_under(
+        workflow_id,
+        copy,
+        Limits::default(),
+        Context::of_reader().version,
+    )
+}
+
+/// Like [`check`], under the limits of a namespace and at a feature level.
+///
+/// # Errors
+/// As for [`check`].
+pub fn check_under(
+    workflow_id: &str,
+    copy: &RunCopy,
+    limits: Limits,
+    level: u32,
+) -> Result<(), Error> {
+    let context = Context {
+        limits,
+        version: level,
+        ..Context::of_reader()
+    };
     let entity = EntityKey {
         namespace_id: String::new(),
         workflow_id: workflow_id.into(),
     };
-    let tx = Transaction::new(Context::of_reader(), &EmptyStore, Arc::new(entity));
+    let tx = Transaction::new(context, &EmptyStore, Arc::new(entity));
 
     match read(&tx, copy) {
         Ok(_) => Ok(()),
@@ -120,6 +143,8 @@ pub(super) fn read(tx: &Transaction<'_>, copy: &RunCopy) -> ApplyResult<CheckedC
     if close.is_none() {
         check_open(&state, &past)?;
         activities = described?;
+        imported_limits::admit(tx, &past, &mut state)?;
+        imported_limits::check_attempts(tx, &description.pending_activities)?;
         task = pending_task(&state, &description, copy)?;
     } else {
         // A closed run only shows its activities, so it is copied even if their description is invalid.

@@ -837,7 +837,7 @@ impl Script {
         let floors = self.machine.outbox().iter().map(past).collect();
         let delivery = log::DeliverMessages {
             floors,
-            messages: Vec::new(),
+            ..Default::default()
         };
         let (_, changes) = self.machine.apply("", Op::DeliverMessages(delivery));
         changes.iter().for_each(|change| self.show_change(change));

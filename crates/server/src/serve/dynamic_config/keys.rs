@@ -1,9 +1,10 @@
 //! The keys that are obeyed, and what each of them sets.
 
 use Scope::{Namespace, Server};
+use mainstay_base::RunLimits;
 use mainstay_base::limits::{
     HISTORY_COUNT_SUGGEST, HISTORY_SIZE_CEILING, HISTORY_SIZE_MAX, HISTORY_SIZE_SUGGEST,
-    PENDING_MAX, PRIORITY_LEVELS_CEILING, TRANSACTION_SIZE_CEILING,
+    NEXUS_OPERATIONS_CEILING, PRIORITY_LEVELS_CEILING, TRANSACTION_SIZE_CEILING,
 };
 use mainstay_nexus::Settings as Nexus;
 
@@ -37,6 +38,8 @@ const fn key(name: &'static str, scope: Scope, since: u32, set: Setter) -> Key {
         set,
     }
 }
+
+const CEILINGS: RunLimits = RunLimits::CEILINGS;
 
 pub const TIME_SKIPPING: &str = "frontend.WorkflowTimeSkippingEnabled";
 
@@ -283,10 +286,12 @@ pub const KEYS: &[Key] = &[
         3,
         |config, key, value| {
             let count = count(key, value)?;
-            if count as usize > PENDING_MAX {
-                config.capped.push((key.to_owned(), PENDING_MAX as i64));
+            if count > NEXUS_OPERATIONS_CEILING {
+                config
+                    .capped
+                    .push((key.to_owned(), NEXUS_OPERATIONS_CEILING.into()));
             }
-            config.nexus.operations_max = count.min(PENDING_MAX as u32);
+            config.nexus.operations_max = count.min(NEXUS_OPERATIONS_CEILING);
             Ok(())
         },
     ),
@@ -543,12 +548,86 @@ pub const KEYS: &[Key] = &[
         4,
         by_other_name,
     ),
+    // The ten limits of a run.
+    key(
+        "limit.memoSize.error",
+        Namespace,
+        5,
+        |config, key, value| {
+            config.limits.run.memo_size = config.limit(key, value, CEILINGS.memo_size.into())?;
+            Ok(())
+        },
+    ),
+    key("limit.maxIDLength", Namespace, 5, |config, key, value| {
+        config.limits.run.id_length = config.limit(key, value, CEILINGS.id_length.into())?;
+        Ok(())
+    }),
+    key(
+        "limit.historyCount.error",
+        Namespace,
+        5,
+        |config, key, value| {
+            config.limits.run.history_count =
+                config.limit(key, value, CEILINGS.history_count.into())?;
+            Ok(())
+        },
+    ),
+    key(
+        "limit.numPendingActivities.error",
+        Namespace,
+        5,
+        |config, key, value| {
+            config.limits.run.pending_activities =
+                count_limit(config, key, value, CEILINGS.pending_activities)?;
+            Ok(())
+        },
+    ),
+    key(
+        "limit.numPendingChildExecutions.error",
+        Namespace,
+        5,
+        |config, key, value| {
+            config.limits.run.pending_children =
+                count_limit(config, key, value, CEILINGS.pending_children)?;
+            Ok(())
+        },
+    ),
+    key(
+        "limit.numPendingSignals.error",
+        Namespace,
+        5,
+        |config, key, value| {
+            config.limits.run.pending_signals =
+                count_limit(config, key, value, CEILINGS.pending_signals)?;
+            Ok(())
+        },
+    ),
+    key(
+        "limit.numPendingCancelRequests.error",
+        Namespace,
+        5,
+        |config, key, value| {
+            config.limits.run.pending_cancels =
+                count_limit(config, key, value, CEILINGS.pending_cancels)?;
+            Ok(())
+        },
+    ),
+    key(
+        "history.maximumSignalsPerExecution",
+        Namespace,
+        5,
+        |config, key, value| {
+            config.limits.run.signals = count_limit(config, key, value, CEILINGS.signals)?;
+            Ok(())
+        },
+    ),
     key(
         "history.maxInFlightUpdates",
         Namespace,
         5,
         |config, key, value| {
-            config.limits.run.updates_in_flight = config.limit(key, value, 1_000)?;
+            config.limits.run.updates_in_flight =
+                count_limit(config, key, value, CEILINGS.updates_in_flight)?;
             Ok(())
         },
     ),
@@ -557,7 +636,7 @@ pub const KEYS: &[Key] = &[
         Namespace,
         5,
         |config, key, value| {
-            config.limits.run.updates = config.limit(key, value, 20_000)?;
+            config.limits.run.updates = count_limit(config, key, value, CEILINGS.updates)?;
             Ok(())
         },
     ),
@@ -618,6 +697,23 @@ pub fn takes_list(key: &str) -> bool {
             .iter()
             .any(|end| key.name.ends_with(end))
     })
+}
+
+/// Parses a limit that Temporal turns off for 0 or less. That asks for more than the ceiling, which then applies.
+fn count_limit(
+    config: &mut DynamicConfig,
+    key: &str,
+    value: &str,
+    ceiling: u32,
+) -> Result<u32, ValueError> {
+    let count: i64 = parsed(key, value, "a number")?;
+    match u32::try_from(count) {
+        Ok(count) if (1..=ceiling).contains(&count) => Ok(count),
+        _ => {
+            config.capped.push((key.to_owned(), ceiling.into()));
+            Ok(ceiling)
+        }
+    }
 }
 
 fn allowed_addresses(config: &mut DynamicConfig, key: &str, value: &str) -> Result<(), ValueError> {

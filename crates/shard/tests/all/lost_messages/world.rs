@@ -474,6 +474,7 @@ impl World {
         let delivery = log::DeliverMessages {
             floors: vec![floor],
             messages: vec![message.clone()],
+            ..Default::default()
         };
 
         let reply = self.at_shard(

@@ -107,7 +107,7 @@ fn message_below_a_wrong_mark_is_reported_and_arrives_once() {
         };
         let delivery = DeliverMessages {
             floors: vec![mark],
-            messages: Vec::new(),
+            ..Default::default()
         };
         execute(&node, "receiver", Op::DeliverMessages(delivery)).await;
 

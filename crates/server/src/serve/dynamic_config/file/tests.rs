@@ -64,12 +64,12 @@ fn a_namespace_has_its_own_values_and_the_others_of_the_server() {
 fn every_value_is_accounted_for() {
     let wanted = "
 obeyed; a change needs no restart:
+  line 3: limit.maxIDLength = 255
   line 6: limit.blobSize.error = 1_048_576
   line 7: limit.blobSize.error = 10KiB for namespace small
   line 14: frontend.workflowPauseEnabled = true for namespace ops
   line 20: limit.memoSize.error = 2.097152e+06
 not obeyed, or only in part:
-  line 3: limit.maxIDLength = 255: this limit is fixed at 1000
   line 10: limit.blobSize.error = 5 for namespace small, taskQueueName q: this key takes no constraint taskQueueName
   line 12: limit.blobSize.error = 7: line 6 has the same constraints, and the first value counts
   line 16: matching.maxDeployments = 3 for namespace ops: this key has one value for all namespaces here
