@@ -19,6 +19,8 @@ use protox::Compiler;
 
 /// The folder of Mainstay's own proto files.
 const OWN_PROTOS: &str = "../../proto";
+/// The feature level of each stored field.
+const FIELD_LEVELS: &str = "fields.txt";
 const OWN_FILES: [&str; 18] = [
     "mainstay/log/v1/activity.proto",
     "mainstay/log/v1/command.proto",
@@ -40,12 +42,13 @@ const OWN_FILES: [&str; 18] = [
     "mainstay/admin/v1/admin.proto",
 ];
 /// Fields that are seldom set and would make every reply large to move.
-const BOXED: [&str; 7] = [
+const BOXED: [&str; 8] = [
     ".mainstay.record.v1.NamespaceRecord.migration",
     ".mainstay.record.v1.RunRecord.clock",
     ".mainstay.log.v1.Reply.eager_workflow_task",
     ".mainstay.log.v1.WorkflowTaskStarted.response",
     ".mainstay.log.v1.ActivityTaskStarted.response",
+    ".temporal.api.workflowservice.v1.StartActivityExecutionResponse.eager_activity_task",
     ".temporal.api.workflowservice.v1.StartWorkflowExecutionResponse.eager_workflow_task",
     ".temporal.api.workflowservice.v1.RespondWorkflowTaskCompletedResponse.workflow_task",
 ];
@@ -65,6 +68,7 @@ const ROOTS: [&str; 6] = [
 /// the `NamespaceRequest` implementations and the schema table of `wire`.
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed={OWN_PROTOS}");
+    println!("cargo:rerun-if-changed={FIELD_LEVELS}");
     // The manifest pins the version of Temporal's files.
     println!("cargo:rerun-if-changed=Cargo.toml");
 
@@ -81,7 +85,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = std::env::var("OUT_DIR")?;
     std::fs::write(format!("{out}/reflection.bin"), set.encode_to_vec())?;
     std::fs::write(format!("{out}/addressed.rs"), addressed(&set))?;
-    std::fs::write(format!("{out}/schema.rs"), schema::table(&set)?)?;
+    let levels = std::fs::read_to_string(FIELD_LEVELS)?;
+    std::fs::write(format!("{out}/schema.rs"), schema::table(&set, &levels)?)?;
 
     let mut config = prost_build::Config::new();
     for field in BOXED {

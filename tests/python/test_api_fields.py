@@ -121,9 +121,13 @@ def obeyed() -> list[str]:
     return [f"{message}.{field}" for message, fields in DECISIONS["obeyed"].items() for field in fields.split()]
 
 
+def obeyed_if_enabled() -> list[str]:
+    return [name for group in DECISIONS["refused"] if "unless [enabled]" in group["when"] for name in group["fields"].split()]
+
+
 def reachable(api: Api) -> list[str]:
     """The fields of the requests of all methods that can work, and of the messages that their obeyed fields lead to."""
-    followed, seen, names = set(obeyed()), set(), []
+    followed, seen, names = {*obeyed(), *obeyed_if_enabled()}, set(), []
     pending = [method.input_type for name, method in api.methods.items() if states()[name] in (SUPPORTED, OFF)]
     while pending:
         message = pending.pop()
@@ -207,6 +211,39 @@ def test_no_work_is_sent_to_temporals_internal_queue(api: Api, method: str, fiel
 @pytest.mark.parametrize("field", ["identity", "reason", "request_id"])
 def test_a_pause_names_the_field_that_is_too_long(api: Api, method: str, field: str) -> None:
     assert api.refusal(method, **EXECUTION, **{field: "x" * 1001}) == ("INVALID_ARGUMENT", f"{field.replace('_', ' ')} is too long.")
+
+
+def test_an_activity_task_names_its_scheduled_event(api: Api) -> None:
+    queue = {"name": f"scheduled-{uuid.uuid4()}"}
+    activity = {"activity_type": {"name": "Any"}, "task_queue": queue, "start_to_close_timeout": "60s"}
+    commands = [
+        {"command_type": "COMMAND_TYPE_SCHEDULE_ACTIVITY_TASK",
+         "schedule_activity_task_command_attributes": {**activity, "activity_id": f"eager-{is_eager}", "request_eager_execution": is_eager}}
+        for is_eager in (True, False)
+    ]
+
+    (eager,) = api.call("RespondWorkflowTaskCompleted", commands=commands).activity_tasks
+    polled = api.call("PollActivityTaskQueue", task_queue=queue)
+    assert (eager.scheduled_event_id, polled.scheduled_event_id) == (5, 6)
+
+    started = api.call("StartActivityExecution", **activity, activity_id=queue["name"], request_eager_execution=True)
+    assert not started.HasField("eager_activity_task")
+    standalone = api.call("PollActivityTaskQueue", task_queue=queue)
+    assert (standalone.activity_id, standalone.scheduled_event_id) == (queue["name"], 0)
+
+
+LONG_CONTEXT = {"propagated_nexus_serialization_context": {"service": "x" * 1001}}
+
+
+@pytest.mark.parametrize(("method", "fields"), [
+    ("StartWorkflowExecution", LONG_CONTEXT),
+    ("UpdateWorkflowExecution", {"request": LONG_CONTEXT}),
+    ("StartActivityExecution", {**LONG_CONTEXT, "activity_id": "a", "activity_type": {"name": "Any"}, "task_queue": {"name": "queue"},
+                                "start_to_close_timeout": "60s"}),
+])
+def test_a_nexus_context_is_bounded(api: Api, method: str, fields: dict) -> None:
+    expected = ("INVALID_ARGUMENT", "propagated_nexus_serialization_context.service has 1001 bytes, and the limit is 1000")
+    assert api.refusal(method, **fields) == expected
 
 
 def test_only_the_root_partition_has_statistics(api: Api) -> None:

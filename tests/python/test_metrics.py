@@ -220,7 +220,7 @@ def test_probes(own, port):
     status, verbose = get(port, "/readyz?verbose")
     assert status == 200 and "[+] metadata ok" in verbose and "[+] shard 1 ok" in verbose
     version = json.loads(get(port, "/version")[1])
-    assert version["name"] == "mainstay" and version["serverVersion"] == "1.32.0" and version["version"]
+    assert version["name"] == "mainstay" and version["serverVersion"] == "1.33.0" and version["version"]
     assert get(port, "/no-such-page")[0] == 404
 
 

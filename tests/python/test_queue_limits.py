@@ -14,14 +14,18 @@ from subprocess import CompletedProcess
 import pytest
 from support import Server, eventually, free_port
 from temporalio import activity, workflow
-from temporalio.api.workflowservice.v1 import PollActivityTaskQueueRequest
+from temporalio.api.enums.v1 import TaskQueueType
+from temporalio.api.taskqueue.v1 import TaskQueueConfig
+from temporalio.api.workflowservice.v1 import DescribeTaskQueueRequest, PollActivityTaskQueueRequest, UpdateTaskQueueConfigRequest
 from temporalio.client import ActivityHandle, Client
 from temporalio.common import Priority
+from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import Worker
 from test_backups import done, mainstay, refused
 
 HTTP, METRICS = free_port(), free_port()
 MINUTE = timedelta(minutes=1)
+ACTIVITIES, WORKFLOWS = TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY, TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW
 
 
 class Gate:
@@ -74,6 +78,18 @@ class Queue:
     def limit(self, *words: object) -> str:
         return done(self.command("limit", "--allow-unknown", *words))
 
+    async def configure(self, tasks: int | None, kind: int = ACTIVITIES, **fields: object) -> TaskQueueConfig:
+        """Sets the limit by Temporal's API. None removes it."""
+        update = {"reason": "the database is small", "concurrency_limit": None if tasks is None else {"concurrent_tasks": tasks}}
+        request = UpdateTaskQueueConfigRequest(
+            namespace="default", identity="ops", task_queue=self.name, task_queue_type=kind, update_queue_concurrency_limit=update, **fields
+        )
+        return (await self.client.workflow_service.update_task_queue_config(request)).config
+
+    async def config(self, kind: int = ACTIVITIES) -> TaskQueueConfig:
+        request = DescribeTaskQueueRequest(namespace="default", task_queue={"name": self.name}, task_queue_type=kind, report_config=True)
+        return (await self.client.workflow_service.describe_task_queue(request)).config
+
     async def until(self, **expected: object) -> None:
         await eventually(
             lambda: json.loads(done(self.command("describe", "-o", "json"))),
@@ -116,6 +132,50 @@ async def test_a_full_key_does_not_block_others(queue: Queue) -> None:
         await asyncio.gather(*(handle.result() for handle in handles))
     assert gate.most == 5
     await queue.until(running=0, waiting=0)
+
+
+async def test_a_limit_is_set_shown_and_removed_by_temporals_api(queue: Queue) -> None:
+    gate = Gate()
+    config = await queue.configure(2, update_queue_rate_limit={"rate_limit": {"requests_per_second": 500}})
+    assert (config.queue_concurrency_limit.concurrency_limit.concurrent_tasks, config.queue_rate_limit.rate_limit.requests_per_second) == (2, 500)
+    metadata = config.queue_concurrency_limit.metadata
+    assert (metadata.reason, metadata.update_identity) == ("the database is small", "ops")
+    assert await queue.config() == config
+
+    async with queue.worker(gate):
+        handles = await queue.start("aaaaa")
+        await queue.until(maxRunning=2, running=2, waiting=3)
+        assert not (await queue.configure(None)).HasField("queue_concurrency_limit")
+        await gate.until(a=5)
+        gate.opened.set()
+        await asyncio.gather(*(handle.result() for handle in handles))
+
+
+async def test_temporals_api_leaves_the_other_limits_of_a_queue(queue: Queue) -> None:
+    queue.limit("--max-running", 5, "--max-running-per-key", 2)
+    done(queue.command("pause"))
+    assert (await queue.config()).queue_concurrency_limit.concurrency_limit.concurrent_tasks == 5
+    assert not (await queue.config(WORKFLOWS)).HasField("queue_concurrency_limit")
+
+    await queue.configure(None, WORKFLOWS)
+    await queue.until(maxRunning=5)
+    await queue.configure(3)
+    await queue.until(maxRunning=3, maxRunningPerKey=2, paused=True)
+    await queue.configure(None)
+    await queue.until(maxRunningPerKey=2, paused=True)
+    assert not (await queue.config()).HasField("queue_concurrency_limit")
+
+
+@pytest.mark.parametrize(("tasks", "kind", "text"), [
+    (0, ACTIVITIES, "concurrent_tasks is 0, and must be 1 to"),
+    (2**31 - 1, ACTIVITIES, "concurrent_tasks is 2147483647, and must be 1 to"),
+    (1, WORKFLOWS, "update_queue_concurrency_limit is supported only for activity task queues"),
+])
+async def test_a_refused_limit_changes_nothing(queue: Queue, tasks: int, kind: int, text: str) -> None:
+    with pytest.raises(RPCError, match=text) as refusal:
+        await queue.configure(tasks, kind, set_fairness_weight_overrides={"a": 2})
+    assert refusal.value.status == RPCStatusCode.INVALID_ARGUMENT
+    assert await queue.config(kind) == TaskQueueConfig()
 
 
 async def test_eager_activities_obey_and_a_raised_limit_counts_at_once(queue: Queue) -> None:

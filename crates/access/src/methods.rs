@@ -195,11 +195,17 @@ pub const OPERATOR_SERVICE: Table = &[
         &["ListSearchAttributes"],
     ),
     (
+        Needs::Namespace(Rights::READ),
+        &["DescribeNamespaceRestore"],
+    ),
+    (
         Needs::Namespace(Rights::ADMIN),
         &[
             "AddSearchAttributes",
             "DeleteNamespace",
             "RemoveSearchAttributes",
+            "RestoreNamespace",
+            "SoftDeleteNamespace",
         ],
     ),
     // Every namespace may need to find an endpoint. The secret part of a URL is shown only to a cluster admin.

@@ -13,8 +13,12 @@ const ANY: &str = ".google.protobuf.Any";
 /// Messages by their full names, which begin with a dot as in descriptors. Each with its package.
 type Messages<'a> = BTreeMap<String, (&'a str, &'a DescriptorProto)>;
 
+/// Feature levels by the full name of a message and the name of its field.
+type Levels<'a> = BTreeMap<(String, &'a str), u32>;
+
 /// Generates the Rust source of `MESSAGES`, which has the schema of every message, sorted by package and name.
-pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
+/// `field_levels` is the text of `fields.txt`.
+pub fn table(set: &FileDescriptorSet, field_levels: &str) -> Result<String, Box<dyn Error>> {
     let mut messages = Messages::new();
     for file in &set.file {
         collect(
@@ -31,7 +35,11 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
         .flat_map(|file| &file.service)
         .flat_map(|service| &service.method);
     let requests: BTreeSet<&str> = methods.map(|method| method.input_type()).collect();
-    let holders = failure_holders(&messages);
+    // An `Any` can contain a failure: updates are answered in one.
+    let failure_holders = holders_of([FAILURE, ANY], &messages);
+    let levels = levels_of_temporal(field_levels)?;
+    let extended = levels.keys().map(|(message, _)| message.as_str());
+    let later_field_holders = holders_of(extended, &messages);
 
     // A field names its message type by that type's index in the sorted table. A full name is `.PACKAGE.NAME`, so the
     // name begins after the package and two dots.
@@ -56,12 +64,16 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let mut text = format!("static MESSAGES: [Schema; {}] = [\n", sorted.len());
     for (package, name, full_name, message) in sorted {
         let is_request = requests.contains(full_name.as_str());
-        let holds_failure = holders.contains(full_name.as_str());
+        let holds_failure = failure_holders.contains(full_name.as_str());
+        let holds_later_field = later_field_holders.contains(full_name.as_str());
         write!(
             text,
             "Schema {{ package: {package:?}, name: {name:?}, is_request: {is_request}, "
         )?;
-        write!(text, "holds_failure: {holds_failure}, fields: &[")?;
+        write!(
+            text,
+            "holds_failure: {holds_failure}, holds_later_field: {holds_later_field}, fields: &["
+        )?;
 
         let mut fields: Vec<_> = message.field.iter().collect();
         fields.sort_by_key(|field| field.number());
@@ -80,9 +92,10 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
             let number = field.number();
             let name = field.name();
             let is_repeated = field.label() == Label::Repeated;
+            let level = levels.get(&(full_name.clone(), name)).unwrap_or(&1);
             write!(
                 text,
-                "Field {{ number: {number}, name: {name:?}, kind: Kind::{kind}, is_repeated: {is_repeated} }},"
+                "Field {{ number: {number}, name: {name:?}, kind: Kind::{kind}, is_repeated: {is_repeated}, level: {level} }},"
             )?;
         }
         text += "] },\n";
@@ -104,9 +117,32 @@ fn collect<'a>(
     }
 }
 
-/// The messages that can contain a `Failure` at any depth. An `Any` can: updates are answered in one.
-fn failure_holders<'a>(messages: &'a Messages<'_>) -> BTreeSet<&'a str> {
-    let mut holders = BTreeSet::from([FAILURE, ANY]);
+/// The fields of Temporal's messages that are above the first level. A line of `fields.txt` is `OWNER: FIELD FIELD@LEVEL`.
+fn levels_of_temporal(field_levels: &str) -> Result<Levels<'_>, Box<dyn Error>> {
+    let lines = field_levels
+        .lines()
+        .filter(|line| line.starts_with("temporal."))
+        .filter_map(|line| line.split_once(": "));
+
+    let mut levels = Levels::new();
+    for (owner, fields) in lines {
+        // The values of an enum are no fields, so a message does not become a holder by them.
+        if owner.starts_with("temporal.api.enums.") {
+            continue;
+        }
+        for (field, level) in fields.split(' ').filter_map(|field| field.split_once('@')) {
+            levels.insert((format!(".{owner}"), field), level.parse()?);
+        }
+    }
+    Ok(levels)
+}
+
+/// The messages in `held`, and those that can contain one of them at any depth.
+fn holders_of<'a>(
+    held: impl IntoIterator<Item = &'a str>,
+    messages: &'a Messages<'_>,
+) -> BTreeSet<&'a str> {
+    let mut holders = BTreeSet::from_iter(held);
 
     // Add the messages that have a holder as a field, until none is added.
     loop {

@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn every_rpc_of_both_services_is_generated() {
         assert_eq!(methods("WorkflowService").len(), 123);
-        assert_eq!(methods("OperatorService").len(), 12);
+        assert_eq!(methods("OperatorService").len(), 15);
         assert_eq!(methods("Health").len(), 2);
     }
 }

@@ -7,6 +7,9 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{DecodeContext, WireType, bytes as encoded, skip_field};
 use prost::{DecodeError, Message};
 
+use crate::temporal::history::v1::{HistoryEvent, history_event::Attributes};
+use crate::temporal::nexus::v1::PropagatedSerializationContext;
+
 /// `repeated HistoryEvent events = 1`, each event as its encoded bytes, in event-id order.
 ///
 /// Events decoded from a `Bytes` buffer share it, so keeping a small event alive keeps the whole buffer alive.
@@ -14,6 +17,20 @@ use prost::{DecodeError, Message};
 pub struct RawHistory {
     /// One encoded `HistoryEvent` each.
     pub events: Vec<Bytes>,
+}
+
+impl RawHistory {
+    /// The serialization context in the first of a run's encoded events, if a Nexus operation has started its chain.
+    #[must_use]
+    pub fn nexus_context_of(events: &[Bytes]) -> Option<PropagatedSerializationContext> {
+        let first: HistoryEvent = crate::wire::decode_stored(events.first()?.clone()).ok()?;
+        match first.attributes? {
+            Attributes::WorkflowExecutionStartedEventAttributes(started) => {
+                started.propagated_nexus_serialization_context
+            }
+            _ => None,
+        }
+    }
 }
 
 impl Message for RawHistory {
@@ -51,7 +68,6 @@ impl prost::Name for RawHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::temporal::history::v1::HistoryEvent;
     use crate::temporal::workflowservice::v1::GetWorkflowExecutionHistoryResponse;
 
     #[test]

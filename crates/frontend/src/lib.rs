@@ -57,7 +57,7 @@ use std::time::Duration;
 use mainstay_base::{Limits, Live};
 
 /// The version that clients are told. SDKs gate features on it.
-pub const SERVER_VERSION: &str = "1.32.0";
+pub const SERVER_VERSION: &str = "1.33.0";
 
 /// The settings of a frontend.
 #[derive(Clone, Debug)]

@@ -1,7 +1,10 @@
 //! Why a method of Temporal's API is not served, and what to use instead.
 
 use bytes::Bytes;
-use mainstay_api::temporal::operatorservice::v1::AddOrUpdateRemoteClusterRequest;
+use mainstay_api::temporal::operatorservice::v1::{
+    AddOrUpdateRemoteClusterRequest, DescribeNamespaceRestoreRequest, RestoreNamespaceRequest,
+    SoftDeleteNamespaceRequest,
+};
 use mainstay_api::temporal::workflowservice::v1::{
     FetchWorkerConfigRequest, TriggerWorkflowRuleRequest, UpdateWorkerConfigRequest,
     UpdateWorkerDeploymentVersionComputeConfigRequest,
@@ -16,6 +19,7 @@ const RULES: &str =
 const WORKER_CONFIG: &str = "nor does Temporal serve it. Configure workers in their own code; DescribeWorker shows what they report";
 const COMPUTE: &str = "this server starts no workers. Run them yourself, and scale them by the backlog in DescribeTaskQueue";
 const REPLICATION: &str = "there is no replication between clusters. Use one cluster over several zones, and `mainstay backup` for a copy elsewhere";
+const SOFT_DELETION: &str = "nor does Temporal serve it. Use DeprecateNamespace to stop new work, and `mainstay backup` before a deletion that you may regret";
 
 /// The status for a method without a handler. A request that is malformed or exceeds a limit is refused as by any method.
 pub(crate) fn status(method: &str, request: Bytes) -> Status {
@@ -34,6 +38,12 @@ pub(crate) fn status(method: &str, request: Bytes) -> Status {
         "AddOrUpdateRemoteCluster" => (
             decode::<AddOrUpdateRemoteClusterRequest>(request),
             REPLICATION,
+        ),
+        "SoftDeleteNamespace" => (decode::<SoftDeleteNamespaceRequest>(request), SOFT_DELETION),
+        "RestoreNamespace" => (decode::<RestoreNamespaceRequest>(request), SOFT_DELETION),
+        "DescribeNamespaceRestore" => (
+            decode::<DescribeNamespaceRestoreRequest>(request),
+            SOFT_DELETION,
         ),
         _ => return Status::unimplemented(format!("method {method} is not implemented")),
     };

@@ -8,10 +8,12 @@ use futures_util::{FutureExt, StreamExt, stream};
 use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::taskqueue::v1::{
-    RateLimit, RateLimitConfig, TaskQueue, TaskQueueConfig,
+    ConcurrencyLimitConfig, RateLimit, RateLimitConfig, TaskQueue, TaskQueueConfig,
 };
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_api::temporal::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
+use mainstay_api::temporal::workflowservice::v1::update_task_queue_config_request::{
+    ConcurrencyLimitUpdate, RateLimitUpdate,
+};
 use mainstay_api::time::time_ns;
 use mainstay_base::limits::{ID_LENGTH_MAX, MIGRATION_SIZE_MAX};
 use mainstay_base::sync::lock;
@@ -61,6 +63,24 @@ fn user_limit(config: Option<RateLimitConfig>) -> UserLimit {
         },
         is_paused: true,
     }
+}
+
+/// The update that gives the target's queue the concurrency limit of the source's. It removes none: a source that shows
+/// no limit may be a release of Mainstay whose limits are copied with the namespace's settings.
+fn concurrency_update(
+    wanted: Option<ConcurrencyLimitConfig>,
+    stored: Option<ConcurrencyLimitConfig>,
+) -> Option<ConcurrencyLimitUpdate> {
+    let wanted = wanted?;
+    let limit = wanted.concurrency_limit?;
+    if stored.unwrap_or_default().concurrency_limit == Some(limit) {
+        return None;
+    }
+
+    Some(ConcurrencyLimitUpdate {
+        concurrency_limit: Some(limit),
+        reason: wanted.metadata.unwrap_or_default().reason,
+    })
 }
 
 impl Server {
@@ -233,7 +253,7 @@ impl Migration {
         Ok(())
     }
 
-    /// Makes a task queue's rate limits and fairness weights at the target equal to the user's at the source. The
+    /// Makes a task queue's limits and fairness weights at the target equal to the user's at the source. The
     /// migration's own pause is not copied. A refusal becomes a blocker.
     async fn copy_queue_config(&self, name: String, kind: TaskQueueType) -> Result<()> {
         let wanted = self.source.queue_config(&name, kind).await?;
@@ -249,14 +269,20 @@ impl Migration {
             wanted.fairness_keys_rate_limit_default,
             stored.fairness_keys_rate_limit_default,
         );
+        let concurrency_update = concurrency_update(
+            wanted.queue_concurrency_limit,
+            stored.queue_concurrency_limit,
+        );
         let weights = wanted.fairness_weight_overrides;
         let old_weights = stored.fairness_weight_overrides;
-        if queue_update.is_none() && keys_update.is_none() && weights == old_weights {
+        let changes_limit =
+            queue_update.is_some() || keys_update.is_some() || concurrency_update.is_some();
+        if !changes_limit && weights == old_weights {
             return Ok(());
         }
 
         let request = api::UpdateTaskQueueConfigRequest {
-            update_queue_concurrency_limit: None,
+            update_queue_concurrency_limit: concurrency_update,
             namespace: self.target.namespace.clone(),
             identity: IDENTITY.into(),
             task_queue: name.clone(),

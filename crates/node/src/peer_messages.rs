@@ -199,6 +199,7 @@ impl From<HistoryPage> for peer::HistoryPage {
         Self {
             events: page.history.events,
             next: page.next.map(Into::into),
+            nexus_context: page.nexus_context.map(|context| *context),
         }
     }
 }
@@ -210,6 +211,7 @@ impl From<peer::HistoryPage> for HistoryPage {
                 events: page.events,
             },
             next: page.next.map(Into::into),
+            nexus_context: page.nexus_context.map(Box::new),
         }
     }
 }

@@ -10,9 +10,11 @@ use mainstay_api::log::{
 };
 use mainstay_api::operations::OpSpec;
 use mainstay_api::record::entity_message::Body;
+use mainstay_api::wire;
 use mainstay_base::features;
 use mainstay_engine::Error;
 use mainstay_storage::StorageError;
+use prost::Message;
 
 use crate::apply::Effect;
 use crate::isolation::is_deferred;
@@ -172,10 +174,23 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         }
     }
 
-    command
-        .op
-        .as_ref()
-        .map_or(Ok(()), |op| ensure_known(level, op))
+    if let Some(op) = &command.op {
+        ensure_known(level, op)?;
+    }
+
+    if level < features::API_1_33 {
+        drop_later_api_fields(level, command)?;
+    }
+    Ok(())
+}
+
+/// Removes the fields that Temporal's API has gained since a level, wherever they are in a command.
+fn drop_later_api_fields(level: u32, command: &mut Command) -> Result<(), Error> {
+    if let Some(known) = wire::without_later_fields::<Command>(level, &command.encode_to_vec()) {
+        *command = wire::decode_stored(known.into())
+            .map_err(|error| Error::Internal(format!("a command does not decode: {error}")))?;
+    }
+    Ok(())
 }
 
 /// Refuses an operation that the cluster's feature level lacks, or that uses a field without which it would mean
@@ -197,6 +212,7 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
 
     Err(match op {
         _ if level < features::ACTIVITY_CONTROLS && has_newer_activities(op) => lagging(),
+        _ if level < features::API_1_33 && has_nexus_context(op) => lagging(),
         Op::ImportWorkflow(import) if level < features::FORKS && import.fork.is_some() => {
             too_low("a fork needs", features::FORKS)
         }
@@ -286,6 +302,26 @@ fn has_newer_activities(op: &Op) -> bool {
                 || namespace.lost_worker_timeout_ns != 0
         }),
         Op::StartStandaloneActivity(_) => true,
+        _ => false,
+    }
+}
+
+/// Whether an operation has the serialization context of a Nexus caller, without which that caller could not read its
+/// result. Only a node that is at the level leaves one in a request.
+fn has_nexus_context(op: &Op) -> bool {
+    match op {
+        Op::StartWorkflow(command) => command
+            .request
+            .as_ref()
+            .is_some_and(|start| start.propagated_nexus_serialization_context.is_some()),
+        Op::StartStandaloneActivity(command) => command
+            .request
+            .as_ref()
+            .is_some_and(|start| start.propagated_nexus_serialization_context.is_some()),
+        Op::CompleteWorkflowTask(command) => command
+            .sent_updates
+            .iter()
+            .any(|update| update.propagated_nexus_serialization_context.is_some()),
         _ => false,
     }
 }

@@ -6,11 +6,14 @@
 //!
 //! - [`decode_request`] enforces the limits on repeated fields and strings, and shortens long chains of causes. The gRPC [`Codec`] calls it.
 //! - [`decode_stored`] reads what earlier releases stored without that step.
+//!
+//! [`known_at`] works on encoded bytes too. It removes the fields that Temporal's API has gained since a feature level.
 
 mod codec;
 mod external_payloads;
 mod failure;
 mod fields;
+mod levels;
 mod scan;
 mod schema;
 #[cfg(test)]
@@ -23,6 +26,7 @@ use prost::{DecodeError, Message, Name};
 pub use codec::Codec;
 pub use external_payloads::ExternalPayloads;
 pub use failure::{OUTERMOST_KEPT, omission, omitted_by};
+pub use levels::{known_at, without_later_fields};
 pub use scan::{Violation, repeated_max};
 
 use crate::temporal::history::v1::HistoryEvent;

@@ -16,6 +16,8 @@ pub(super) struct Schema {
     pub(super) is_request: bool,
     /// Whether it can contain a `Failure` at any depth.
     pub(super) holds_failure: bool,
+    /// Whether it can contain, at any depth, a field that is above the first feature level.
+    pub(super) holds_later_field: bool,
     /// Sorted by number.
     pub(super) fields: &'static [Field],
 }
@@ -28,6 +30,8 @@ pub(super) struct Field {
     pub(super) kind: Kind,
     /// Maps are repeated, too.
     pub(super) is_repeated: bool,
+    /// For a stored field of Temporal's API, the first feature level that knows it. It is 1 for all others.
+    pub(super) level: u32,
 }
 
 /// The type of a field.

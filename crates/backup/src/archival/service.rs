@@ -153,6 +153,7 @@ impl ArchivalService for Archival {
                 requested
             };
 
+            let nexus_context = RawHistory::nexus_context_of(&history).map(Box::new);
             let mut events = Vec::new();
             let mut bytes = 0;
             for event in history.into_iter().skip(first) {
@@ -169,6 +170,7 @@ impl ArchivalService for Archival {
             Ok(Some(HistoryPage {
                 history: RawHistory { events },
                 next,
+                nexus_context,
             }))
         })
     }

@@ -401,6 +401,7 @@ fn continued_attributes(
         parent_initiated_event_id: previous.parent_initiated_event_id,
         root_workflow_execution: previous.root_workflow_execution,
         completion_callbacks: previous.completion_callbacks,
+        propagated_nexus_serialization_context: previous.propagated_nexus_serialization_context,
         priority: previous.priority,
         ..StartedAttributes::default()
     })

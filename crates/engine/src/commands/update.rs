@@ -18,6 +18,7 @@ use mainstay_api::temporal::protocol::v1::Message;
 pub(crate) use mainstay_api::temporal::update::v1::Request;
 use mainstay_api::temporal::update::v1::{Acceptance, Rejection as UpdateRejection, Response};
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
+use mainstay_api::wire::{NamedMessage, without_later_fields};
 use mainstay_base::{features, limits};
 use prost::Message as _;
 
@@ -27,7 +28,7 @@ use crate::state::event::{Attributes, NewEvent};
 use crate::state::run::Run;
 use crate::state::store::Fault;
 use crate::state::transaction::Transaction;
-use crate::state::updates::{find, id_of, put};
+use crate::state::updates::{find, id_of, keep_context, put};
 
 /// The protobuf package of the bodies of update messages.
 const PACKAGE: &str = "temporal.api.update.v1.";
@@ -217,8 +218,8 @@ fn decode_body(tx: &Transaction<'_>, message: &Message) -> CommandResult<Body> {
 
     let value = encoded.value.as_slice();
     let decoded = match type_name.strip_prefix(PACKAGE) {
-        Some("Acceptance") => Acceptance::decode(value).map(Body::Acceptance),
-        Some("Rejection") => UpdateRejection::decode(value).map(Body::Rejection),
+        Some("Acceptance") => decode_at_level(tx, value).map(Body::Acceptance),
+        Some("Rejection") => decode_at_level(tx, value).map(Body::Rejection),
         Some("Response") => Response::decode(value).map(Body::Response),
         _ => return bad(format!("unsupported protocol message {type_name}")),
     };
@@ -236,6 +237,15 @@ fn decode_body(tx: &Transaction<'_>, message: &Message) -> CommandResult<Body> {
     };
     check_size(encoded.encoded_len().saturating_sub(quoted_bytes))?;
     Ok(body)
+}
+
+/// Decodes a body without the fields that the entry's feature level does not know. The request that it quotes may have some.
+fn decode_at_level<M: NamedMessage>(
+    tx: &Transaction<'_>,
+    encoded: &[u8],
+) -> Result<M, prost::DecodeError> {
+    let known = without_later_fields::<M>(tx.context.version, encoded);
+    M::decode(known.as_deref().unwrap_or(encoded))
 }
 
 /// The state of an update, including the effects of this completion's earlier messages.
@@ -272,6 +282,7 @@ fn accept(
     completion.quoted_bytes += size_of(request.as_ref());
     let Completion { tx, run, .. } = completion;
 
+    keep_context(&mut record, request.as_ref());
     let mut links = Vec::new();
     if let Some(request) = &request {
         // Store the completion callbacks that came with the request.

@@ -174,7 +174,7 @@ pub fn description(
     };
 
     let info = ActivityExecutionInfo {
-        propagated_nexus_serialization_context: None,
+        propagated_nexus_serialization_context: record.nexus_context,
         eager_execution_accepted: false,
         started_by_principal: None,
         closed_by_principal: None,

@@ -56,6 +56,7 @@ pub(crate) fn start(
         search_attributes: request.search_attributes.clone(),
         listed_attributes: command.listed_attributes.clone(),
         user_metadata: request.user_metadata.clone(),
+        nexus_context: request.propagated_nexus_serialization_context.clone(),
         ..StandaloneActivityRecord::default()
     };
     add_callbacks_and_links(

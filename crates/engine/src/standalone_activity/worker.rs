@@ -79,6 +79,7 @@ fn describe_started(tx: &Transaction<'_>, run: &ActivityRun) -> ApplyResult<Repl
     token.started_event_id = run.activity.started_event_id;
     response.scheduled_time = time(run.record.created_ns);
     response.activity_run_id.clone_from(&run.record.run_id);
+    response.propagated_nexus_serialization_context = run.record.nexus_context.clone();
 
     let started = ActivityTaskStarted {
         token: Some(token),

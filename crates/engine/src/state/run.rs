@@ -401,7 +401,7 @@ impl Run {
         for (row_id, value) in tx.scan(Table::Buffered, self.id)? {
             tx.delete(self.buffered_row(row_id));
 
-            let mut event: HistoryEvent = decode(Table::Buffered, value)?;
+            let mut event = tx.decode_event(Table::Buffered, value)?;
             let is_close = event.attributes.as_mut().is_some_and(|attributes| {
                 event::item_close(attributes).is_some() || event::nexus_close(attributes).is_some()
             });

@@ -16,7 +16,8 @@ use mainstay_api::record::{
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
 use mainstay_api::temporal::enums::v1::NamespaceState;
-use mainstay_api::wire::{NamedMessage, decode_stored};
+use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_api::wire::{NamedMessage, decode_stored, known_at};
 use mainstay_base::{Knob, Prng, RunId, Slot, failpoint, features, limits};
 use prost::Message;
 
@@ -287,6 +288,15 @@ impl<'a> Transaction<'a> {
             None => self.store.get(&self.entity, row)?,
         };
         value.map(|bytes| decode(row.table, bytes)).transpose()
+    }
+
+    /// Decodes a stored event. An imported one may have fields that the entry's feature level does not know, and those
+    /// must not get into other rows.
+    pub(crate) fn decode_event(&self, table: Table, encoded: Bytes) -> Result<HistoryEvent, Fault> {
+        decode(
+            table,
+            known_at::<HistoryEvent>(self.context.version, encoded),
+        )
     }
 
     /// Reads a row of the current entity without decoding it.

@@ -69,6 +69,14 @@ pub(crate) fn put(tx: &mut Transaction<'_>, run: &Run, id: &str, record: &Update
     tx.put(row(run.id, id), record);
 }
 
+/// Copies the Nexus serialization context of an update's request to its record, from which callers get it with the
+/// outcome. An Accepted event that follows an Admitted one has no request, and changes nothing.
+pub(crate) fn keep_context(record: &mut UpdateRecord, request: Option<&Request>) {
+    if let Some(request) = request {
+        record.nexus_context = request.propagated_nexus_serialization_context.clone();
+    }
+}
+
 /// Applies an update again after a reset, by writing an Admitted event with its request. Does
 /// nothing if the request is unknown, or the run already has the update.
 pub(crate) fn admit_again(
@@ -91,10 +99,11 @@ pub(crate) fn admit_again(
     ));
     let admitted_event_id = run.write(tx, event.with_links(links));
 
-    let record = UpdateRecord {
+    let mut record = UpdateRecord {
         admitted_event_id,
         ..UpdateRecord::default()
     };
+    keep_context(&mut record, request);
     put(tx, run, id, &record);
     run.record.update_count += 1;
     run.record.set_brought_back(BroughtBack::Waiting);

@@ -371,7 +371,7 @@ fn child_info(child: ChildRecord) -> PendingChildExecutionInfo {
 fn extended_info(tx: &Transaction<'_>, run: &Run) -> Result<WorkflowExecutionExtendedInfo, Fault> {
     let record = &run.record;
     Ok(WorkflowExecutionExtendedInfo {
-        propagated_nexus_serialization_context: None,
+        propagated_nexus_serialization_context: run.details(tx).nexus_context.clone(),
         execution_expiration_time: time(record.execution_deadline_ns),
         run_expiration_time: time(record.run_deadline_ns).or(Some(NEVER)),
         cancel_requested: record.cancel_requested,

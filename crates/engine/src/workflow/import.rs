@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 
 use mainstay_api::log::{ImportWorkflow, Reply};
 use mainstay_api::record::ChildRecord;
-use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_base::{RunId, features};
 
 use crate::nexus::token_sources;
@@ -20,7 +19,7 @@ use crate::relations::children;
 use crate::state::requests::{self, Kind};
 use crate::state::run::Run;
 use crate::state::store::{Fault, Table};
-use crate::state::transaction::{Transaction, decode, numbered};
+use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::workflow_task;
 use crate::workflow::lifecycle::{self, Termination};
 use crate::workflow::past::{self, Past};
@@ -97,7 +96,7 @@ pub(super) fn replay(tx: &Transaction<'_>, id: RunId, past: &Past) -> ApplyResul
         ReplayState::new(tx, id, &past.batches).map_err(|Fault(text)| Error::invalid(text))?;
 
     for event in &past.buffered {
-        let event: HistoryEvent = decode(Table::Buffered, event.clone())?;
+        let event = tx.decode_event(Table::Buffered, event.clone())?;
         replayed.apply(tx, event);
     }
     Ok(replayed)

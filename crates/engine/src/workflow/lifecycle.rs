@@ -16,7 +16,7 @@ use mainstay_api::temporal::enums::v1::{
 };
 use mainstay_api::temporal::failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo};
 use mainstay_api::temporal::history::v1::{
-    ChildWorkflowExecutionTimedOutEventAttributes, HistoryEvent,
+    ChildWorkflowExecutionTimedOutEventAttributes,
     WorkflowExecutionStartedEventAttributes as StartedAttributes,
     WorkflowExecutionTerminatedEventAttributes, WorkflowExecutionTimedOutEventAttributes,
 };
@@ -190,6 +190,7 @@ pub(crate) fn record_of(
         attempt: started.attempt,
         priority: started.priority.clone(),
         problems_reported: search_attributes::has_problems(started.search_attributes.as_ref()),
+        has_nexus_context: started.propagated_nexus_serialization_context.is_some(),
         ..RunRecord::default()
     }
 }
@@ -243,6 +244,7 @@ pub(crate) fn details_of(
         root_workflow_id: root.workflow_id,
         root_run_id: root.run_id,
         reset_points: started.prev_auto_reset_points.clone(),
+        nexus_context: started.propagated_nexus_serialization_context.clone(),
         ..RunDetails::default()
     }
 }
@@ -492,7 +494,7 @@ pub(crate) fn started_attributes(
         .next()
         .ok_or_else(|| fault("its first history batch is empty"))?;
 
-    let event: HistoryEvent = decode(Table::History, first)?;
+    let event = tx.decode_event(Table::History, first)?;
     match event.attributes {
         Some(Attributes::WorkflowExecutionStartedEventAttributes(attributes)) => Ok(attributes),
         _ => Err(fault("its history does not begin with a Started event").into()),

@@ -30,7 +30,7 @@ use crate::state::event::{self, Attributes};
 use crate::state::run::{Run, count_event};
 use crate::state::run_version::WorkerVersioning;
 use crate::state::store::{Fault, Table};
-use crate::state::transaction::{Transaction, decode};
+use crate::state::transaction::Transaction;
 use crate::state::{run_clock, search_attributes, updates};
 use crate::tasks::activities;
 use crate::tasks::worker_build::{self, Worker};
@@ -87,7 +87,7 @@ impl ReplayState {
         for (first_event_id, batch) in batches {
             state.batch_event_id = *first_event_id;
             for encoded in &batch.events {
-                let event: HistoryEvent = decode(Table::History, encoded.clone())?;
+                let event = tx.decode_event(Table::History, encoded.clone())?;
                 let expected = state.run.record.next_event_id;
                 if event.event_id != expected {
                     let actual = event.event_id;
@@ -121,7 +121,7 @@ impl ReplayState {
     ) -> Result<Self, Fault> {
         let first: HistoryEvent = match batches.first().and_then(|(_, batch)| batch.events.first())
         {
-            Some(encoded) => decode(Table::History, encoded.clone())?,
+            Some(encoded) => tx.decode_event(Table::History, encoded.clone())?,
             None => HistoryEvent::default(),
         };
         let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = first.attributes
@@ -440,12 +440,14 @@ impl ReplayState {
                 let update_id = updates::id_of(admitted.request.as_ref()).to_string();
                 let update = self.updates.entry(update_id).or_default();
                 update.admitted_event_id = event_id;
+                updates::keep_context(update, admitted.request.as_ref());
             }
             Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(accepted) => {
                 let update_id = accepted.protocol_instance_id;
                 self.accepted_update_ids.insert(event_id, update_id.clone());
                 let update = self.updates.entry(update_id).or_default();
                 update.accepted_event_id = event_id;
+                updates::keep_context(update, accepted.accepted_request.as_ref());
                 record.open_update_count += 1;
             }
             Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed) => {

@@ -566,7 +566,7 @@ fn reapply_from_run(
                 continue;
             }
 
-            let event: HistoryEvent = decode(Table::History, encoded)?;
+            let event = tx.decode_event(Table::History, encoded)?;
             if let Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(continued)) =
                 &event.attributes
             {

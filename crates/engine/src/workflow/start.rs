@@ -310,6 +310,9 @@ pub(crate) fn attributes(
         priority: request.priority.clone(),
         eager_execution_accepted: eager,
         time_skipping_config: run_clock::with_defaults(tx, time_skipping),
+        propagated_nexus_serialization_context: request
+            .propagated_nexus_serialization_context
+            .clone(),
         ..StartedAttributes::default()
     }
 }

@@ -12,8 +12,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     DescribeTaskQueueRequest, DescribeTaskQueueResponse,
 };
 use mainstay_base::Timestamp;
-use mainstay_base::limits::{LIMITED_QUEUES_MAX, PERMITS_MAX};
-use mainstay_engine::Error;
+use mainstay_base::limits::PERMITS_MAX;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
@@ -74,17 +73,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let now = R::wall_clock();
         let stored = self
             .0
-            .change_read_namespace(&namespace, |record| change(record, &r, now))
+            .change_queue_limits(&namespace, &r.task_queue, |earlier| {
+                changed(&earlier, &r, now)
+            })
             .await?;
-        self.0
-            .service
-            .put_namespace_into_shards(stored.clone())
-            .await
-            .map_err(|error| {
-                Error::Unavailable(format!(
-                    "the setting is stored, but a shard has not confirmed it; try again: {error}"
-                ))
-            })?;
 
         // The change has taken effect, so the call succeeds even if the usage cannot be read now.
         Ok(self
@@ -188,45 +180,22 @@ fn check(r: &SetTaskQueueLimitsRequest) -> CallResult<()> {
     Ok(())
 }
 
-/// Applies a request to the namespace's record. Fails if the namespace would then have too many
-/// limited or paused queues.
-fn change(
-    namespace: &mut NamespaceRecord,
-    r: &SetTaskQueueLimitsRequest,
-    now: Timestamp,
-) -> CallResult<()> {
-    let earlier = namespace
-        .queue_limits
-        .remove(&r.task_queue)
-        .unwrap_or_default();
-
+/// A task queue's limits after a request.
+fn changed(earlier: &QueueLimit, r: &SetTaskQueueLimitsRequest, now: Timestamp) -> QueueLimit {
     // Zero means no limit. A limit that the request omits stays, unless the request clears it.
     let new_limit = |requested: Option<i32>, earlier: u32| match requested {
         Some(requested) => requested.unsigned_abs(),
         None if r.clear => 0,
         None => earlier,
     };
-    let limit = QueueLimit {
+    QueueLimit {
         running_max: new_limit(r.max_running, earlier.running_max),
         running_per_key_max: new_limit(r.max_running_per_key, earlier.running_per_key_max),
         is_paused: r.paused.unwrap_or(earlier.is_paused),
         reason: r.reason.clone(),
         identity: r.identity.clone(),
         changed_ns: now.as_nanos(),
-    };
-
-    // A queue that is neither paused nor limited has no entry.
-    let has_limit = limit.running_max > 0 || limit.running_per_key_max > 0;
-    if limit.is_paused || has_limit {
-        namespace.queue_limits.insert(r.task_queue.clone(), limit);
     }
-
-    validate::at_most(
-        "the namespace",
-        namespace.queue_limits.len(),
-        "limited or paused task queues",
-        LIMITED_QUEUES_MAX,
-    )
 }
 
 /// A task queue's stored limits in the form of the API, without usage.

@@ -154,9 +154,10 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
         Operation::DeleteActivitiesOperation(_) => Ok(()),
         Operation::CancelNexusOperationsOperation(_)
         | Operation::TerminateNexusOperationsOperation(_)
-        | Operation::DeleteNexusOperationsOperation(_) => {
-            Err(invalid("batch jobs for Nexus operations are not supported"))
-        }
+        | Operation::DeleteNexusOperationsOperation(_) => Err(invalid(format!(
+            "The operation type {}Operation is not supported: batch jobs do not act on Nexus operations",
+            name_of(operation)
+        ))),
     }
 }
 

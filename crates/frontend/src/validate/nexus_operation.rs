@@ -1,9 +1,11 @@
-//! Requests about standalone Nexus operations.
+//! Requests about standalone Nexus operations, and the context of an operation in the requests of its handler.
 
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::common::v1::Payload;
+use mainstay_api::temporal::nexus::v1::PropagatedSerializationContext;
 use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_api::temporal::workflowservice::v1::StartNexusOperationExecutionRequest;
+use mainstay_base::features;
 use mainstay_base::limits::ID_LENGTH_MAX;
 use mainstay_engine::Error;
 use mainstay_engine::rules::{self, HeaderProblem};
@@ -12,6 +14,30 @@ use prost::Message;
 use crate::status::{CallResult, invalid};
 use crate::validate::sizes::Blobs;
 use crate::validate::{self, callbacks, search_attributes, times};
+
+/// Checks the serialization context that a Nexus handler sends with a start or an update. Below the feature level that
+/// stores it, it is dropped, as by the release before. A refusal would fail every handler of a current SDK.
+pub(crate) fn normalise_context(
+    context: &mut Option<PropagatedSerializationContext>,
+    level: u32,
+) -> CallResult<()> {
+    if level < features::API_1_33 {
+        *context = None;
+    }
+    let Some(context) = context else {
+        return Ok(());
+    };
+
+    for (name, value) in [
+        ("endpoint", &context.endpoint),
+        ("service", &context.service),
+        ("operation", &context.operation),
+    ] {
+        let field = format!("propagated_nexus_serialization_context.{name}");
+        validate::at_most(&field, value.len(), "bytes", ID_LENGTH_MAX)?;
+    }
+    Ok(())
+}
 
 /// Checks the length of a field that may be empty, with the text that standalone executions use.
 pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {

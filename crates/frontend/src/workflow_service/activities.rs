@@ -62,6 +62,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
         validate::length("Identity", &request.identity)?;
         task_queue::normalise(&mut request.task_queue)?;
+        validate::unsupported::worker_session(request.session_options.as_ref())?;
 
         let worker = (
             request.deployment_options.as_ref(),

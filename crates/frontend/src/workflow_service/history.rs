@@ -74,8 +74,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let read = if request.wait_new_event {
             // The empty answer of a shutdown always has a token: an empty page without one would say that the history is over.
             let empty = || HistoryPage {
-                history: Default::default(),
                 next: Some(position.unwrap_or_else(|| wait_from_beginning(run_id))),
+                ..HistoryPage::default()
             };
             self.closing.long_poll(read, empty).await
         } else if close_event_only {
@@ -114,6 +114,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             history: Some(page.history),
             next_page_token: page_token::write(seal, next, false),
             archived: is_from_archival,
+            propagated_nexus_serialization_context: page.nexus_context.map(|context| *context),
             ..Default::default()
         })
     }

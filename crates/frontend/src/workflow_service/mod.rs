@@ -17,6 +17,7 @@ mod nexus_tasks;
 mod options;
 mod pause;
 mod queries;
+mod queue_limits;
 mod redaction;
 mod releases;
 mod runs;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use mainstay_api::log::{StartNexusOperation, command::Op, reply};
 use mainstay_api::peer::{NexusOperationRead, ReadNexusOperation};
 use mainstay_api::temporal::enums::v1::NexusOperationWaitStage as Stage;
+use mainstay_api::temporal::nexus::v1::PropagatedSerializationContext;
 use mainstay_api::temporal::workflowservice::v1::count_nexus_operation_executions_response::AggregationGroup;
 use mainstay_api::temporal::workflowservice::v1::describe_nexus_operation_execution_response::Outcome as Described;
 use mainstay_api::temporal::workflowservice::v1::poll_nexus_operation_execution_response::Outcome as Polled;
@@ -221,14 +222,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         } else {
             Stage::Closed
         };
+
+        // A caller that has only the operation's id learns from the context how to decode the outcome.
+        let operation = record.operation.unwrap_or_default();
+        let context = PropagatedSerializationContext {
+            endpoint: operation.endpoint,
+            service: operation.service,
+            operation: operation.operation,
+        };
         Ok(PollNexusOperationExecutionResponse {
-            propagated_nexus_serialization_context: None,
+            propagated_nexus_serialization_context: Some(context),
             run_id: record.run_id,
             wait_stage: stage as i32,
-            operation_token: record
-                .operation
-                .map(|operation| operation.token)
-                .unwrap_or_default(),
+            operation_token: operation.token,
             outcome: record
                 .result
                 .map(Polled::Result)

@@ -28,6 +28,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if let Some(patch) = &request.initial_patch {
             schedule::initial_patch(patch, self.blobs(&namespace))?;
         }
+        validate::unsupported::schedule_clock(request.initial_patch.as_ref())?;
         self.blobs(&namespace).memo(request.memo.as_ref())?;
         search_attributes::normalise(
             &mut request.search_attributes,
@@ -98,6 +99,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("RequestId", &request.request_id)?;
         validate::length("Identity", &request.identity)?;
         schedule::patch(request.patch.as_ref())?;
+        validate::unsupported::schedule_clock(request.patch.as_ref())?;
 
         let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
         self.execute(&namespace, &entity, Op::PatchSchedule(request))

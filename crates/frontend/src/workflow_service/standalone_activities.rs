@@ -62,6 +62,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &self.service,
         )?;
         validate::request_id::<R>(&mut request.request_id)?;
+        validate::nexus_operation::normalise_context(
+            &mut request.propagated_nexus_serialization_context,
+            self.service.feature_level(),
+        )?;
 
         let entity_id = EntityKind::Activity.entity_id(&request.activity_id);
         let op = Op::StartStandaloneActivity(StartStandaloneActivity {
@@ -199,6 +203,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Ok(PollActivityExecutionResponse::default());
         };
 
+        let nexus_context = record.nexus_context.clone();
         let options = DescribeOptions {
             outcome: true,
             heartbeat_details: false,
@@ -209,7 +214,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             run_id, outcome, ..
         } = description(record, options).map_err(unreadable)?;
         Ok(PollActivityExecutionResponse {
-            propagated_nexus_serialization_context: None,
+            propagated_nexus_serialization_context: nexus_context,
             run_id,
             outcome,
         })

@@ -115,6 +115,11 @@ pub(super) fn normalise_start<R: Runtime>(
         request.workflow_id_conflict_policy(),
     )?;
     callbacks::normalise(request, &namespace.id, service)?;
+    validate::nexus_operation::normalise_context(
+        &mut request.propagated_nexus_serialization_context,
+        service.feature_level(),
+    )?;
+    validate::unsupported::inherited_clock(request)?;
 
     blobs.check(request.input.as_ref())?;
     blobs.check(request.header.as_ref())?;

@@ -12,7 +12,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
-use super::{Call, Frontend};
+use super::{Call, Frontend, queue_limits};
 use crate::status::{CallResult, invalid};
 use crate::validate::{self, priority, task_queue};
 
@@ -55,7 +55,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if request.task_queue_type == TaskQueueType::Unspecified as i32 {
             request.task_queue_type = TaskQueueType::Workflow as i32;
         }
-        Ok(self.service.describe_task_queue(namespace, request).await?)
+
+        // The concurrency limit is in the namespace's record, and not in the configuration that the queue's owner has.
+        let shows_config = request.report_config && !is_enhanced;
+        let limit = queue_limits::shown(&namespace, name, request.task_queue_type())
+            .filter(|_| shows_config);
+
+        let mut response = self.service.describe_task_queue(namespace, request).await?;
+        if limit.is_some() {
+            let config = response.config.get_or_insert_default();
+            config.queue_concurrency_limit = limit;
+        }
+        Ok(response)
     }
 
     /// Queues have no partitions here. This lists the names that Temporal would give them, all with the queue's owner.
@@ -92,22 +103,35 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Changes a queue's rate limits and fairness weights, and then its concurrency limit. They are stored apart, so a
+    /// call that fails with a retryable error may have changed only the former.
     pub(super) async fn update_task_queue_config(
         &self,
         call: Call<UpdateTaskQueueConfigRequest>,
     ) -> CallResult<UpdateTaskQueueConfigResponse> {
-        let request = call.request;
-        let namespace = self.namespace(&request.namespace)?;
+        let mut request = call.request;
+        let mut namespace = self.namespace(&request.namespace)?;
         check_config(&request)?;
+        let concurrency_change = self
+            .take_concurrency_change(&namespace, &mut request)
+            .await?;
+        let name = request.task_queue.clone();
+        let kind = request.task_queue_type();
 
         let old = self.config_for_audit(&namespace, &request).await;
-        let response = self
+        let mut response = self
             .service
-            .configure_task_queue(namespace, request)
+            .configure_task_queue(namespace.clone(), request)
             .await?;
         if let (Some(old), Some(new)) = (&old, &response.config) {
             self.audit_task_queue_change(old, new);
         }
+
+        if let Some(change) = &concurrency_change {
+            namespace = self.change_concurrency(&namespace, change).await?;
+        }
+        let config = response.config.get_or_insert_default();
+        config.queue_concurrency_limit = queue_limits::shown(&namespace, &name, kind);
         Ok(response)
     }
 

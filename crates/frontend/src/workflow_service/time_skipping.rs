@@ -39,6 +39,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         config: Option<&TimeSkippingConfig>,
     ) -> CallResult<()> {
         let Some(config) = config else { return Ok(()) };
+        validate::unsupported::fast_forward_propagation(config)?;
         self.require_time_skipping(namespace)?;
 
         let Some(forward) = &config.fast_forward_config else {

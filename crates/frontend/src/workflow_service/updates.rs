@@ -50,6 +50,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         normalise_update::<R>(&mut request, self.blobs(&namespace))?;
+        self.normalise_nexus_context(&mut request)?;
         let attachment = self.callbacks_of(&namespace, &mut request)?;
         // An update that is complete already needs no callbacks if the caller waits only for its acceptance.
         let attachment = self.unless_complete(&namespace, attachment, &request).await;
@@ -164,6 +165,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             valid_start.as_ref().ok(),
             self.blobs(&namespace),
         );
+        let valid_update = valid_update.and_then(|()| self.normalise_nexus_context(&mut update));
         let valid_update = valid_update.and_then(|()| self.callbacks_of(&namespace, &mut update));
         // A part that is valid itself is reported as aborted.
         let part = |refused: Option<Refusal>| refused.map_or(Part::Aborted, Part::Refused);
@@ -219,6 +221,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             })
             .collect();
         Ok(ExecuteMultiOperationResponse { responses })
+    }
+
+    /// Checks the serialization context that a Nexus handler sends with an update.
+    fn normalise_nexus_context(
+        &self,
+        update: &mut UpdateWorkflowExecutionRequest,
+    ) -> CallResult<()> {
+        let request = update.request.get_or_insert_default();
+        validate::nexus_operation::normalise_context(
+            &mut request.propagated_nexus_serialization_context,
+            self.service.feature_level(),
+        )
     }
 
     /// Validates the completion callbacks of an update, and returns them for [`Self::attach`], if it has any.

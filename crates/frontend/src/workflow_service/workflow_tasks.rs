@@ -33,6 +33,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
         validate::length("Identity", &request.identity)?;
         task_queue::normalise(&mut request.task_queue)?;
+        unsupported::worker_session(request.session_options.as_ref())?;
 
         let worker = (
             request.deployment_options.as_ref(),
@@ -75,6 +76,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(crate::status::invalid("page_number must not be negative"));
         }
         sizes::commands(&request.commands)?;
+        unsupported::activity_sessions(&request.commands)?;
 
         if self
             .config
@@ -204,6 +206,8 @@ pub(super) fn activity_with_token(
         // The fencing token has the real time of the start, without what the workflow has skipped.
         let started_ns = token.started_ns.saturating_sub(task.skipped_ns);
         response.task_token = seal.activity(token, released_ns, started_ns);
+        // The engine leaves this out, since its replies are stored at every feature level.
+        response.scheduled_event_id = token.scheduled_event_id;
     } else {
         response.task_token = Default::default();
     }

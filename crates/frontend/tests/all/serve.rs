@@ -456,7 +456,7 @@ async fn compressed_requests_get_compressed_answers_only_if_that_is_set() {
                 .map(|it| it.to_str().unwrap()),
             encoding
         );
-        assert_eq!(response.into_inner().server_version, "1.32.0");
+        assert_eq!(response.into_inner().server_version, "1.33.0");
     }
 }
 

@@ -322,16 +322,27 @@ pub(crate) async fn read_history<R: Runtime>(
         .map_or(query.execution.run_id.as_str(), |at| at.run_id.as_str());
     let (run, record) = read_run(node, group, &entity, run_id)?;
 
-    if query.close_event_only {
-        return close_event(node, group, &entity, run, &query, deadline).await;
-    }
-    if query.reverse {
-        return reverse_page(node, group, &entity, run, &record, &query);
-    }
-    if !is_long_poll(&query) {
-        return page(node, group, &entity, run, &record, &query);
-    }
-    awaited_page(node, group, &entity, run, &query, deadline).await
+    // This is read before any wait, since a run may be deleted as soon as it has closed.
+    let nexus_context = if record.has_nexus_context {
+        let details = read_details(node, group, &entity, run)?;
+        details.nexus_context.map(Box::new)
+    } else {
+        None
+    };
+
+    let read = if query.close_event_only {
+        close_event(node, group, &entity, run, &query, deadline).await?
+    } else if query.reverse {
+        reverse_page(node, group, &entity, run, &record, &query)?
+    } else if is_long_poll(&query) {
+        awaited_page(node, group, &entity, run, &query, deadline).await?
+    } else {
+        page(node, group, &entity, run, &record, &query)?
+    };
+    Ok(HistoryPage {
+        nexus_context,
+        ..read
+    })
 }
 
 /// Whether the caller wants to wait for events, by its request or by its page token.
@@ -378,6 +389,7 @@ pub(crate) fn page<R: Runtime>(
             events: read.events,
         },
         next,
+        nexus_context: None,
     })
 }
 
@@ -414,6 +426,7 @@ fn reverse_page<R: Runtime>(
             events: read.events,
         },
         next,
+        nexus_context: None,
     })
 }
 
@@ -455,6 +468,7 @@ async fn awaited_page<R: Runtime>(
                 events: read.events,
             },
             next,
+            nexus_context: None,
         }))
     };
 
@@ -467,6 +481,7 @@ async fn awaited_page<R: Runtime>(
     Ok(HistoryPage {
         history: RawHistory::default(),
         next: Some(HistoryPosition::long_poll(run, first)),
+        nexus_context: None,
     })
 }
 
@@ -509,11 +524,11 @@ async fn close_event<R: Runtime>(
     Ok(match events.await? {
         Some(events) => HistoryPage {
             history: RawHistory { events },
-            next: None,
+            ..HistoryPage::default()
         },
         None => HistoryPage {
-            history: RawHistory::default(),
             next,
+            ..HistoryPage::default()
         },
     })
 }

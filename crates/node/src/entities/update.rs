@@ -21,6 +21,7 @@ use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::failure::v1::{ApplicationFailureInfo, Failure};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes;
+use mainstay_api::temporal::nexus::v1::PropagatedSerializationContext;
 use mainstay_api::temporal::protocol::v1::Message as ProtocolMessage;
 use mainstay_api::temporal::update::v1::{Meta, Outcome, Rejection, Request, UpdateRef, outcome};
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -59,6 +60,8 @@ pub(crate) struct AwaitedUpdate {
 pub(crate) struct Progress {
     pub(crate) stage: Stage,
     pub(crate) outcome: Option<Outcome>,
+    /// The Nexus operation that has sent the update. A caller needs it to decode the outcome.
+    nexus_context: Option<PropagatedSerializationContext>,
 }
 
 impl Progress {
@@ -66,6 +69,7 @@ impl Progress {
         Self {
             stage,
             outcome: None,
+            nexus_context: None,
         }
     }
 
@@ -74,8 +78,8 @@ impl Progress {
             value: Some(outcome::Value::Failure(failure)),
         };
         Self {
-            stage: Stage::Completed,
             outcome: Some(outcome),
+            ..Self::at(Stage::Completed)
         }
     }
 }
@@ -138,7 +142,7 @@ pub(crate) async fn await_known_update<R: Runtime>(
         .map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
     let progress = await_update(node, &awaited, stage, deadline, wait_limit.is_callers).await?;
     Ok(api::PollWorkflowExecutionUpdateResponse {
-        propagated_nexus_serialization_context: None,
+        propagated_nexus_serialization_context: progress.nexus_context,
         outcome: progress.outcome,
         stage: progress.stage as i32,
         update_ref: Some(reference_to(&awaited)),
@@ -402,12 +406,35 @@ fn update_progress<R: Runtime>(node: &Node<R>, awaited: &AwaitedUpdate) -> Resul
         .run(&awaited.entity, awaited.run)
         .map_err(unreadable)?;
     let row = update_record(node, &awaited.entity, awaited.run, &awaited.id)?.unwrap_or_default();
+    let progress = progress_by_rows(node, awaited, record, &row)?;
 
+    // The context is that of the request which the worker got, whatever a later caller with the same update id sends.
+    let has_row = row.admitted_event_id != 0 || row.accepted_event_id != 0;
+    let nexus_context = match &awaited.update {
+        Some(update) if !has_row => update
+            .request
+            .propagated_nexus_serialization_context
+            .clone(),
+        _ => row.nexus_context,
+    };
+    Ok(Progress {
+        nexus_context,
+        ..progress
+    })
+}
+
+/// The stage and the outcome of an update, given the record of its run and its own row, which is empty if it has none.
+fn progress_by_rows<R: Runtime>(
+    node: &Node<R>,
+    awaited: &AwaitedUpdate,
+    record: Option<RunRecord>,
+    row: &UpdateRecord,
+) -> Result<Progress, Error> {
     if row.completed_event_id != 0 {
-        let outcome = outcome(node, awaited, &row)?;
+        let outcome = outcome(node, awaited, row)?;
         return Ok(Progress {
-            stage: Stage::Completed,
             outcome,
+            ..Progress::at(Stage::Completed)
         });
     }
 
@@ -492,7 +519,7 @@ pub(crate) fn update_response(
         _ => None,
     };
     api::UpdateWorkflowExecutionResponse {
-        propagated_nexus_serialization_context: None,
+        propagated_nexus_serialization_context: progress.nexus_context,
         update_ref: Some(reference_to(awaited)),
         outcome: progress.outcome,
         stage: progress.stage as i32,

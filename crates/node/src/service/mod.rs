@@ -25,6 +25,7 @@ use mainstay_api::record::{
 };
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
+use mainstay_api::temporal::nexus::v1::PropagatedSerializationContext;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{EntityKind, RunId, Timestamp};
@@ -179,6 +180,8 @@ pub struct HistoryPage {
     pub history: mainstay_api::RawHistory,
     /// Where the next page begins. None at the end.
     pub next: Option<HistoryPosition>,
+    /// The Nexus operation that has started the run's chain. A client needs it to decode the result.
+    pub nexus_context: Option<Box<PropagatedSerializationContext>>,
 }
 
 /// The filter that lists all batch jobs.

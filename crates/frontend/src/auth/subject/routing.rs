@@ -118,6 +118,7 @@ fn of_task_queues(request: &dyn Any) -> Option<Subject> {
                 update.update_fairness_key_rate_limit_default.as_ref(),
             ),
             changes_weights.then(|| "fairness_weights".into()),
+            concurrency_change(update),
         ];
         let queue_type = enum_text(update.task_queue_type().as_str_name(), "TASK_QUEUE_TYPE_");
         return Some(
@@ -138,6 +139,15 @@ fn rate_change(name: &str, update: Option<&RateLimitUpdate>) -> Option<String> {
     Some(match &update?.rate_limit {
         Some(limit) => format!("{name} {}", limit.requests_per_second),
         None => format!("no {name}"),
+    })
+}
+
+/// Describes the update of the concurrency limit, if the request has one.
+fn concurrency_change(request: &UpdateTaskQueueConfigRequest) -> Option<String> {
+    let update = request.update_queue_concurrency_limit.as_ref()?;
+    Some(match update.concurrency_limit {
+        Some(limit) => format!("max_running {}", limit.concurrent_tasks),
+        None => "no max_running".to_owned(),
     })
 }
 

@@ -2,12 +2,14 @@
 
 mod late_retry;
 mod lost_worker;
+mod nexus_contexts;
+mod queue_config;
 mod workers;
 
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{join_all, join3, select};
+use futures_util::future::{join_all, join4, select};
 use mainstay_api::admin::{GetTaskQueueLimitsRequest, SetTaskQueueLimitsRequest, TaskQueueLimits};
 use mainstay_api::temporal::activity::v1::activity_execution_outcome::Value;
 use mainstay_api::temporal::common::v1::{
@@ -99,6 +101,11 @@ pub struct Activities {
     loses_worker: bool,
     #[serde(default)]
     retries_late: bool,
+    /// Whether UpdateTaskQueueConfig sets `max_running`, and not AdminService.
+    #[serde(default)]
+    limits_by_config: bool,
+    #[serde(default)]
+    has_nexus_contexts: bool,
 }
 
 impl Activities {
@@ -125,7 +132,7 @@ impl Activities {
             Deleted,
             Paused,
         ];
-        let standalone = (0..8 + prng.below(16))
+        let standalone: Vec<Job> = (0..8 + prng.below(16))
             .map(|number| job(prng, format!("job-{number}"), &fates))
             .collect();
         let fates = [
@@ -137,6 +144,9 @@ impl Activities {
                 .collect()
         };
         Self {
+            // This draws nothing, so that the seeds of `one-tenant` keep their tenants.
+            limits_by_config: standalone.len().is_multiple_of(2),
+            has_nexus_contexts: level >= features::API_1_33,
             standalone,
             workflows: (0..3).map(workflow).collect(),
             max_running: 1 + prng.below(4) as usize,
@@ -152,12 +162,7 @@ impl Activities {
         if self.retries_late {
             late_retry::run(namespace).await;
         }
-        let limits = SetTaskQueueLimitsRequest {
-            max_running: Some(self.max_running as i32),
-            max_running_per_key: self.max_running_per_key.map(|most| most as i32),
-            ..change()
-        };
-        succeed!(namespace, admin.set_task_queue_limits, limits);
+        self.set_limits(namespace).await;
         let ledger = Ledger::new(
             self.max_running,
             self.max_running_per_key,
@@ -174,10 +179,16 @@ impl Activities {
                     .iter()
                     .map(|jobs| run_workflow(namespace, &ledger, jobs)),
             );
+            let contexts = async {
+                if self.has_nexus_contexts {
+                    nexus_contexts::run(namespace).await;
+                }
+            };
             select(
-                pin!(join3(
+                pin!(join4(
                     standalone,
                     workflows,
+                    contexts,
                     lost_worker::run(namespace, self.loses_worker)
                 )),
                 pin!(self.operate(namespace)),
@@ -200,6 +211,21 @@ impl Activities {
         .await;
         ledger.check_limits();
         self.check_list(namespace).await;
+    }
+
+    async fn set_limits(&self, namespace: &Namespace) {
+        let max_running = self.max_running as i32;
+        let max_running_per_key = self.max_running_per_key.map(|most| most as i32);
+        if self.limits_by_config {
+            return queue_config::set_limits(namespace, max_running, max_running_per_key).await;
+        }
+
+        let limits = SetTaskQueueLimitsRequest {
+            max_running: Some(max_running),
+            max_running_per_key,
+            ..change()
+        };
+        succeed!(namespace, admin.set_task_queue_limits, limits);
     }
 
     /// Never returns.

@@ -45,7 +45,8 @@ static RARE: Fields = LazyLock::new(|| {
     "first_execution_run_id links versioning_override on_conflict_options eager_worker_deployment_options \
     worker_version_capabilities worker_version_stamp messages deployment versioning_behavior page_number intermediate_page \
     sticky_attributes kind normal_name version executions target_executions deployment_options event_group_markers \
-    timezone_data structured_calendar exclude_structured_calendar compute_config cron_schedule restore_original"
+    timezone_data structured_calendar exclude_structured_calendar compute_config cron_schedule restore_original \
+    session_options time_skipping_state_propagation enable_fast_forward_propagation SchedulePatch.time_skipping_config"
         .split_whitespace()
         .collect()
 });
