@@ -139,6 +139,7 @@ pub(crate) fn apply(tx: &mut Transaction<'_>, command: &RepairRelation) -> Apply
 
     let repair = match command.kind() {
         Kind::Unspecified => return Err(Error::invalid("the kind of repair is not set").into()),
+        Kind::ListAgain => return list_again(tx, run),
         Kind::ResendStart => Repair::ResendStart {
             run,
             initiated_event_id,
@@ -175,6 +176,19 @@ pub(crate) fn apply(tx: &mut Transaction<'_>, command: &RepairRelation) -> Apply
     }
 
     carry_out(tx, repair)?;
+    Ok(empty())
+}
+
+/// Writes a run's visibility record again, so that it gets the postings of the current feature level.
+fn list_again(tx: &mut Transaction<'_>, id: RunId) -> ApplyResult<Reply> {
+    let Some(mut run) = Run::find(tx, id)? else {
+        return Err(Error::not_found(format!("run {id} no longer exists")).into());
+    };
+    run.mark_listed();
+    run.save_uncounted(tx);
+
+    // The run must not skip time after this command, because that would write an event.
+    tx.clocked.clear();
     Ok(empty())
 }
 

@@ -7,6 +7,7 @@
 mod activities;
 mod endpoints;
 mod estimate;
+mod filter_rules;
 mod finish;
 mod host;
 mod methods;

@@ -61,6 +61,7 @@ methods! {
         DescribeTaskQueueRequest => DescribeTaskQueueResponse,
         DescribeWorkerDeploymentRequest => DescribeWorkerDeploymentResponse,
         DescribeWorkflowExecutionRequest => DescribeWorkflowExecutionResponse,
+        GetClusterInfoRequest => GetClusterInfoResponse,
         GetWorkflowExecutionHistoryRequest => GetWorkflowExecutionHistoryResponse,
         ListActivityExecutionsRequest => ListActivityExecutionsResponse,
         ListBatchOperationsRequest => ListBatchOperationsResponse,

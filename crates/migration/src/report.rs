@@ -85,6 +85,9 @@ pub struct Report {
     pub estimated_pause_seconds: Option<f64>,
     /// How long pausing the source and the final pass took.
     pub pause_seconds: Option<f64>,
+    /// The value of `mainstay.filterRules` with which filters answer most like the source's. `None` if the source does not
+    /// tell its visibility store.
+    pub filter_rules: Option<&'static str>,
     /// The next phase does not begin while there is one.
     pub blockers: Findings,
     /// Findings that do not hold up the next phase.

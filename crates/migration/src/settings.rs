@@ -105,6 +105,7 @@ impl Migration {
             );
         }
 
+        self.advise_filter_rules(&info.data).await?;
         self.copy_endpoints().await?;
         if self.options.is_dry_run {
             return Ok(());

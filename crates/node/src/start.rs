@@ -468,6 +468,10 @@ fn begin<R: Runtime>(node: &Node<R>) {
     R::spawn_supervised("namespace holds", namespace_holds::run(node.clone()));
     R::spawn_supervised("namespace deletion", delete_namespace::run(node.clone()));
     R::spawn_supervised("version drainage", drainage::run(node.clone()));
+    R::spawn_supervised(
+        "index of lists",
+        crate::jobs::index_lists::run(node.clone()),
+    );
     R::spawn_supervised("permits", permits::run(node.clone()));
     R::spawn_supervised("task windows", task_windows::run(node.clone()));
     R::spawn_supervised("lost workers", lost_workers::run(node.clone()));

@@ -1,4 +1,7 @@
 //! Conditions on a row, with SQL's three answers: yes, no, and unknown where the row holds no value.
+//!
+//! An attribute of any type may hold a list. As in Elasticsearch, a condition is then true if it is true of any item, and
+//! its negation (`!=`, `NOT IN`, `NOT BETWEEN`, `NOT STARTS_WITH`) if it is true of none.
 
 use std::cmp::Ordering;
 
@@ -7,6 +10,7 @@ use mainstay_api::record::VisibilityRecord;
 use crate::attributes::Attribute;
 use crate::letters::words;
 use crate::literal::{self, Literal};
+use crate::postgres_text::TextQuery;
 use crate::row::{Cell, read};
 
 /// When an open run counts as closed in comparisons: 9999-12-31T23:59:59Z.
@@ -65,17 +69,27 @@ pub enum Condition {
         negated: bool,
         prefix: Literal,
     },
-    /// A list holds one of these; a row without a list holds none.
+    /// A KeywordList holds one of these.
     Holds {
         attribute: Attribute,
         negated: bool,
         any: Vec<String>,
+        /// Whether a row without a list holds one: no by Elasticsearch's rules, and unknown by those of Postgres.
+        if_missing: Option<bool>,
     },
     /// A text has one of these phrases; a row without a text has none.
     Mentions {
         attribute: Attribute,
         negated: bool,
         phrases: Vec<Vec<String>>,
+        /// The filter's string, which Postgres's rules read in another way.
+        written: String,
+    },
+    /// A text matches by Postgres's rules.
+    MatchesText {
+        attribute: Attribute,
+        negated: bool,
+        query: TextQuery,
     },
     Not(Box<Condition>),
     And(Vec<Condition>),
@@ -91,19 +105,16 @@ impl Condition {
                 attribute,
                 comparison,
                 value,
-            } => order(&comparable(row, attribute), value).map(|order| comparison.accepts(order)),
+            } => compare(&comparable(row, attribute), *comparison, value),
             Self::In {
                 attribute,
                 negated,
                 any,
             } => {
-                let cell = comparable(row, attribute);
-                if cell == Cell::Null {
-                    return None;
-                }
-                let is_listed = any
-                    .iter()
-                    .any(|value| order(&cell, value) == Some(Ordering::Equal));
+                let is_listed = any_item(&comparable(row, attribute), |item| {
+                    let is_equal = |value| order(item, value) == Some(Ordering::Equal);
+                    Some(any.iter().any(is_equal))
+                })?;
                 Some(is_listed != *negated)
             }
             Self::Between {
@@ -112,8 +123,9 @@ impl Condition {
                 from,
                 to,
             } => {
-                let cell = comparable(row, attribute);
-                let is_between = order(&cell, from)?.is_ge() && order(&cell, to)?.is_le();
+                let is_between = any_item(&comparable(row, attribute), |item| {
+                    Some(order(item, from)?.is_ge() && order(item, to)?.is_le())
+                })?;
                 Some(is_between != *negated)
             }
             Self::IsNull { attribute, negated } => {
@@ -123,16 +135,19 @@ impl Condition {
                 attribute,
                 negated,
                 prefix,
-            } => Some(starts_with(&comparable(row, attribute), prefix)? != *negated),
-            // This tests whether a KeywordList contains any of the values. A missing list is false, not unknown.
+            } => {
+                let cell = comparable(row, attribute);
+                Some(any_item(&cell, |item| starts_with(item, prefix))? != *negated)
+            }
             Self::Holds {
                 attribute,
                 negated,
                 any,
+                if_missing,
             } => {
                 let is_held = match read(row, attribute) {
                     Cell::List(items) => items.iter().any(|item| any.contains(item)),
-                    _ => false,
+                    _ => (*if_missing)?,
                 };
                 Some(is_held != *negated)
             }
@@ -141,12 +156,20 @@ impl Condition {
                 attribute,
                 negated,
                 phrases,
+                ..
             } => {
-                let is_mentioned = match read(row, attribute) {
-                    Cell::Text(text) => mentions(&words(&text), phrases),
-                    _ => false,
-                };
-                Some(is_mentioned != *negated)
+                let is_mentioned = any_item(&read(row, attribute), |item| {
+                    Some(mentions(&words(item.text()?), phrases))
+                });
+                Some(is_mentioned.unwrap_or(false) != *negated)
+            }
+            Self::MatchesText {
+                attribute,
+                negated,
+                query,
+            } => {
+                let cell = read(row, attribute);
+                Some(any_item(&cell, |item| Some(query.matches(item.text()?)))? != *negated)
             }
             Self::Not(inner) => inner.test(row).map(|answer| !answer),
             // The flag is the answer that settles the whole: one false part for AND, one true part for OR.
@@ -154,6 +177,22 @@ impl Condition {
             Self::Or(parts) => all(parts.iter().map(|part| part.test(row)), true),
         }
     }
+}
+
+/// Whether `test` is true of a cell's value, or of any item of its list. Unknown if the cell is null.
+fn any_item(cell: &Cell<'_>, test: impl Fn(&Cell<'_>) -> Option<bool>) -> Option<bool> {
+    if *cell == Cell::Null {
+        return None;
+    }
+    all(cell.items().iter().map(test), true)
+}
+
+/// Whether a comparison is true of a cell. A list differs from a value only if all of its items do.
+fn compare(cell: &Cell<'_>, comparison: Comparison, value: &Literal) -> Option<bool> {
+    if comparison == Comparison::NotEqual {
+        return compare(cell, Comparison::Equal, value).map(|is_equal| !is_equal);
+    }
+    any_item(cell, |item| Some(comparison.accepts(order(item, value)?)))
 }
 
 /// Joins answers as SQL does: for AND `decisive` is false, for OR true. One decisive answer settles it; else one unknown makes the whole unknown.
@@ -181,7 +220,7 @@ fn comparable<'a>(row: &'a VisibilityRecord, attribute: &Attribute) -> Cell<'a> 
 /// fails, numbers come before texts.
 fn order(cell: &Cell<'_>, value: &Literal) -> Option<Ordering> {
     Some(match (cell, value) {
-        (Cell::Null | Cell::List(_), _) => return None,
+        (Cell::Null | Cell::List(_) | Cell::Several(_), _) => return None,
         (Cell::Text(text), Literal::Text(value)) => text.as_ref().cmp(value),
         (Cell::Text(text), Literal::Bool(value)) => {
             text.as_ref().cmp(if *value { "1" } else { "0" })
@@ -228,7 +267,7 @@ fn order_mixed(int: i64, float: f64) -> Ordering {
 /// Whether a cell, written as text, begins with `prefix`; `None` if it is null or a list. Two times must be equal.
 fn starts_with(cell: &Cell<'_>, prefix: &Literal) -> Option<bool> {
     let text = match (cell, prefix) {
-        (Cell::Null | Cell::List(_), _) => return None,
+        (Cell::Null | Cell::List(_) | Cell::Several(_), _) => return None,
         (Cell::Time(cell), Literal::Time(value)) => return Some(cell == value),
         (Cell::Text(text), _) => text.to_string(),
         (Cell::Int(value) | Cell::Time(value), _) => value.to_string(),

@@ -214,7 +214,13 @@ impl<'a> Converter<'a> {
         let is_refused_below =
             asks_prefix && attribute.kind == Kind::Keyword && attribute.value_prefix.is_empty();
         let checks_types = self.checks_types && !is_refused_below;
-        let operand = operand(right, &attribute, checks_types)?;
+        let operand = if asks_prefix {
+            operand(right, &attribute, checks_types, literal)?
+        } else {
+            operand(right, &attribute, checks_types, |ast| {
+                unquoted(ast, &attribute)
+            })?
+        };
 
         match attribute.kind {
             Kind::KeywordList => keyword_list(attribute, operator, operand),
@@ -247,8 +253,12 @@ impl<'a> Converter<'a> {
             ));
         }
 
-        let from = single_value(operand(from, &attribute, self.checks_types)?, from)?;
-        let to = single_value(operand(to, &attribute, self.checks_types)?, to)?;
+        let end = |ast: &Ast| {
+            let read = |ast: &Ast| unquoted(ast, &attribute);
+            single_value(operand(ast, &attribute, self.checks_types, read)?, ast)
+        };
+        let from = end(from)?;
+        let to = end(to)?;
         Ok(Condition::Between {
             attribute,
             negated,
@@ -320,6 +330,7 @@ fn keyword_list(
         attribute,
         negated: matches!(operator, "!=" | "not in"),
         any,
+        if_missing: Some(false),
     })
 }
 
@@ -351,6 +362,7 @@ fn text(attribute: Attribute, operator: &str, operand: Operand) -> ConvertResult
         attribute,
         negated: operator == "!=",
         phrases,
+        written: text,
     })
 }
 
@@ -427,10 +439,15 @@ fn single_value(operand: Operand, ast: &Ast) -> ConvertResult<Literal> {
     }
 }
 
-/// Converts the value, or the list of values, that `attribute` is compared with.
-fn operand(ast: &Ast, attribute: &Attribute, checks_types: bool) -> ConvertResult<Operand> {
+/// Converts the value, or the list of values, that `attribute` is compared with. `read` makes a literal of each.
+fn operand(
+    ast: &Ast,
+    attribute: &Attribute,
+    checks_types: bool,
+    read: impl Fn(&Ast) -> ConvertResult<Literal>,
+) -> ConvertResult<Operand> {
     let value = |ast: &Ast| {
-        let value = literal(ast)?;
+        let value = read(ast)?;
         if checks_types {
             check_type(&value, attribute)?;
         }
@@ -443,6 +460,23 @@ fn operand(ast: &Ast, attribute: &Attribute, checks_types: bool) -> ConvertResul
         )),
         other => value(other).map(Operand::One),
     }
+}
+
+/// The literal that an expression is for an attribute. A number or a boolean may stand in quotes, as Postgres and
+/// Elasticsearch allow. A string that is neither stays one.
+fn unquoted(ast: &Ast, attribute: &Attribute) -> ConvertResult<Literal> {
+    let value = literal(ast)?;
+    let Literal::Text(text) = &value else {
+        return Ok(value);
+    };
+
+    let parsed = match attribute.kind {
+        // The strings of a duration have a grammar of their own.
+        Kind::Int | Kind::Double if !attribute.is_duration() => literal::number(text.trim()),
+        Kind::Bool => literal::boolean(text.trim()).map(Literal::Bool),
+        _ => None,
+    };
+    Ok(parsed.unwrap_or(value))
 }
 
 /// The literal that an expression is, without regard to an attribute. Any other expression is refused.
@@ -471,7 +505,7 @@ fn written(form: Form, text: &str) -> ConvertResult<Literal> {
         .ok_or_else(|| Refusal::Plain(format!("{INVALID}: unable to parse {text}")))
 }
 
-/// Refuses a value whose type does not fit the attribute, since it could never match.
+/// Refuses a value whose type does not fit the attribute.
 ///
 /// Strings that mean a time, a status or a duration are parsed by [`typed`]. KeywordList and Text attributes pass,
 /// because their operators check the value.

@@ -6,6 +6,9 @@
 //! filter, so it is enough that nothing is missed. A text of more than [`WORDS_MAX`] words has a posting that every search for a word
 //! looks at too.
 //!
+//! A list in an attribute has the postings of all its items. Before feature level 5 only a KeywordList had, and the postings of a row must
+//! never change while it is stored. So a row says by `has_indexed_lists` whether its other lists have postings.
+//!
 //! Rows of the system have no postings: they are met by scans alone.
 
 use std::collections::BTreeSet;
@@ -39,6 +42,7 @@ const NUMBER: u8 = 2;
 const TIME: u8 = 3;
 const WORD: u8 = 4;
 const MANY_WORDS: u8 = 5;
+const SEVERAL: u8 = 6;
 
 /// Returns the postings of a row: the index keys under which it is found, each an attribute and one of its values.
 #[must_use]
@@ -126,34 +130,55 @@ fn add_attribute_postings(
         value_prefix: "",
     };
 
-    match read(row, &attribute) {
-        Cell::Null => {}
-        Cell::Text(text) if kind == Kind::Text => {
-            let distinct_words: BTreeSet<String> = words(&text).into_iter().collect();
-            // Not all words of a long text are indexed. It gets a posting that every search for a word reads as well.
-            if distinct_words.len() > WORDS_MAX {
-                postings.insert(of_many_words(name));
+    let cell = indexed_cell(row, &attribute);
+    if kind == Kind::Text {
+        add_word_postings(name, &cell, postings);
+        return;
+    }
+
+    if matches!(cell, Cell::Several(_)) {
+        postings.insert(of_several(name));
+    }
+    for item in cell.items() {
+        match item {
+            Cell::Null | Cell::Several(_) => {}
+            Cell::Text(text) => {
+                postings.insert(of_keyword(name, text));
             }
-            postings.extend(
-                distinct_words
-                    .iter()
-                    .take(WORDS_MAX)
-                    .map(|word| of_word(name, word)),
-            );
+            Cell::List(keywords) => {
+                postings.extend(keywords.iter().map(|keyword| of_keyword(name, keyword)));
+            }
+            Cell::Int(value) => {
+                postings.insert(of_number(name, *value as f64));
+            }
+            Cell::Double(value) => {
+                postings.insert(of_number(name, *value));
+            }
+            Cell::Time(value) => {
+                postings.insert(of_time(name, *value));
+            }
         }
-        Cell::Text(text) => {
-            postings.insert(of_keyword(name, &text));
-        }
-        Cell::List(items) => postings.extend(items.iter().map(|item| of_keyword(name, item))),
-        Cell::Int(value) => {
-            postings.insert(of_number(name, value as f64));
-        }
-        Cell::Double(value) => {
-            postings.insert(of_number(name, value));
-        }
-        Cell::Time(value) => {
-            postings.insert(of_time(name, value));
-        }
+    }
+}
+
+/// Adds the postings of the words in a Text attribute.
+fn add_word_postings(name: &str, cell: &Cell<'_>, postings: &mut BTreeSet<Vec<u8>>) {
+    let texts = cell.items().iter().filter_map(Cell::text);
+    let distinct_words: BTreeSet<String> = texts.flat_map(words).collect();
+
+    // Not all words of a long text are indexed. It gets a posting that every search for a word reads as well.
+    if distinct_words.len() > WORDS_MAX {
+        postings.insert(of_many_words(name));
+    }
+    let indexed_words = distinct_words.iter().take(WORDS_MAX);
+    postings.extend(indexed_words.map(|word| of_word(name, word)));
+}
+
+/// Reads an attribute as the index has it. A list without postings counts as null.
+pub(crate) fn indexed_cell<'a>(row: &'a VisibilityRecord, attribute: &Attribute) -> Cell<'a> {
+    match read(row, attribute) {
+        Cell::Several(_) if !row.has_indexed_lists => Cell::Null,
+        cell => cell,
     }
 }
 
@@ -322,6 +347,11 @@ pub(crate) fn of_word(name: &str, word: &str) -> Vec<u8> {
 /// The posting of the rows whose Text attribute has more than [`WORDS_MAX`] distinct words, so that some of them are not indexed.
 pub(crate) fn of_many_words(name: &str) -> Vec<u8> {
     attribute(name, MANY_WORDS)
+}
+
+/// The posting of the rows that have several values in an attribute by which lists can be ordered.
+pub(crate) fn of_several(name: &str) -> Vec<u8> {
+    attribute(name, SEVERAL)
 }
 
 #[cfg(test)]

@@ -21,7 +21,9 @@ mod literal;
 mod order;
 pub mod ordered_scan;
 pub mod plan;
+mod postgres_text;
 mod row;
+mod rules;
 mod schedules;
 mod workers;
 pub mod workflow_rules;
@@ -36,7 +38,6 @@ use mainstay_api::temporal::enums::v1::{IndexedValueType, WorkflowExecutionStatu
 use attributes::Attribute;
 use condition::Condition;
 use convert::{Converter, Refusal, refuse_clause, refuse_group};
-use row::Cell;
 
 pub use fixed_columns::Openness;
 pub use literal::duration as parse_duration;
@@ -44,6 +45,7 @@ pub use order::{Best, Order, as_of};
 pub use ordered_scan::OrderedScan;
 pub use plan::{Access, Plan};
 pub use row::shown;
+pub use rules::FilterRules;
 pub use workers::WorkerQuery;
 
 /// A parsed filter, ready to test rows.
@@ -181,6 +183,18 @@ impl Query {
         grammar::parse_of_batch(filter).map(drop)
     }
 
+    /// Makes the filter follow a namespace's rules. Without this call it follows the default ones.
+    ///
+    /// # Errors
+    /// The text for INVALID_ARGUMENT, if these rules cannot parse a string that is compared with a Text.
+    pub fn with_rules(mut self, rules: FilterRules) -> Result<Self, String> {
+        if rules == FilterRules::Postgres {
+            let condition = self.condition.map(rules::for_postgres).transpose();
+            self.condition = condition.map_err(error_message)?;
+        }
+        Ok(self)
+    }
+
     /// Whether rows of the system can match, as they do if the filter names their division.
     pub fn shows_system(&self) -> bool {
         !self.hides_system
@@ -275,7 +289,7 @@ impl Query {
         self.group_by.as_ref().map(|group| group.alias.as_str())
     }
 
-    /// The group of rows with a status, as [`Query::group_value`].
+    /// The group of rows with a status, as in [`Query::group_values`].
     pub fn status_group(status: i32) -> Payload {
         keyword(&literal::status_name(
             WorkflowExecutionStatus::try_from(status).unwrap_or_default(),
@@ -307,20 +321,23 @@ impl Query {
         self.group_by.as_ref().is_some_and(Attribute::is_status)
     }
 
-    /// The group of a row, as a search attribute's payload; an empty keyword where the row has no value.
-    pub fn group_value(&self, row: &VisibilityRecord) -> Payload {
-        let text = match self.group_by.as_ref() {
-            Some(group) if group.is_status() => {
-                let status = WorkflowExecutionStatus::try_from(row.status).unwrap_or_default();
-                literal::status_name(status)
-            }
-            Some(group) => match row::read(row, group) {
-                Cell::Text(text) => text.into_owned(),
-                _ => String::new(),
-            },
-            None => String::new(),
+    /// The groups of a row, each as a search attribute's payload. A row with a list is in the group of each distinct item,
+    /// and one without a value in that of the empty keyword.
+    pub fn group_values(&self, row: &VisibilityRecord) -> Vec<Payload> {
+        let Some(group) = &self.group_by else {
+            return vec![keyword("")];
         };
-        keyword(&text)
+        if group.is_status() {
+            return vec![Self::status_group(row.status)];
+        }
+
+        let cell = row::read(row, group);
+        let texts: BTreeSet<&str> = cell
+            .items()
+            .iter()
+            .map(|item| item.text().unwrap_or_default())
+            .collect();
+        texts.into_iter().map(keyword).collect()
     }
 
     /// Chooses how the filter's rows are found. `count` returns how many rows an access yields, and may stop at the limit that it is given.

@@ -41,6 +41,15 @@ pub fn number(text: &str) -> Option<Literal> {
     }
 }
 
+/// Parses a boolean as Postgres does: in any case, and cut short as far as it stays clear.
+pub fn boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "t" | "tr" | "tru" | "true" | "y" | "ye" | "yes" | "on" | "1" => Some(true),
+        "f" | "fa" | "fal" | "fals" | "false" | "n" | "no" | "of" | "off" | "0" => Some(false),
+        _ => None,
+    }
+}
+
 /// Rounds nanoseconds down to microseconds, the precision of times in visibility.
 pub fn micros(nanos: i64) -> i64 {
     nanos.div_euclid(1_000)

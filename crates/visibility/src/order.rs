@@ -3,6 +3,7 @@
 //! A key holds the values in question, each with its direction in it, and then the row's place in lists: open runs, newest start first,
 //! then closed ones, newest close first. That is how an index has rows of one value, so a page stops when it is full.
 //! Rows without a value come last, whichever the direction; but a run that is open closes at the end of time, as in filters.
+//! A row with a list has the place of its least item, or of its greatest if the order descends, as in Elasticsearch.
 //!
 //! A run may close between two pages. So all pages of a list see rows as they were when its first page was read: what closed since
 //! is still open to the order ([`as_of`]). Thereby a row keeps its key, and a key is all that a page token needs.
@@ -21,8 +22,9 @@ use prost::Message;
 use crate::ast::OrderTerm;
 use crate::attributes::Attribute;
 use crate::condition::END_OF_TIME;
+use crate::index::indexed_cell;
 use crate::literal::status_name;
-use crate::row::{Cell, is_closed, read};
+use crate::row::{Cell, is_closed};
 
 /// The most attributes that one list can be ordered by.
 pub(crate) const ATTRIBUTES_MAX: usize = 4;
@@ -56,7 +58,7 @@ impl Order {
         Self { terms }
     }
 
-    /// Whether rows can be ordered by an attribute: it has at most one value, which is compared as a whole.
+    /// Whether rows can be ordered by an attribute: its type has single values, which are compared as a whole.
     pub(crate) fn allows(attribute: &Attribute) -> bool {
         !matches!(attribute.kind, Kind::Text | Kind::KeywordList)
     }
@@ -80,7 +82,8 @@ impl Order {
         let row = as_of(row, time_ns);
         let mut key = Vec::new();
         for term in &self.terms {
-            append(&mut key, cell(&row, &term.subject), term.descends);
+            let value = cell(&row, &term.subject, term.descends);
+            append(&mut key, &value, term.descends);
         }
 
         // Ties are in list order: open runs first, then the latest time, then the run id.
@@ -113,8 +116,21 @@ impl fmt::Display for Order {
 }
 
 /// The value by which a row is ordered. Statuses are ordered by name, and an open run closes at the end of time.
-pub(crate) fn cell<'a>(row: &'a VisibilityRecord, attribute: &Attribute) -> Cell<'a> {
-    match read(row, attribute) {
+pub(crate) fn cell<'a>(
+    row: &'a VisibilityRecord,
+    attribute: &Attribute,
+    descends: bool,
+) -> Cell<'a> {
+    // Sorted pages must agree with those that are read from the index.
+    match indexed_cell(row, attribute) {
+        Cell::Several(items) => {
+            let sort_key = |item: &Cell<'_>| {
+                let mut key = Vec::new();
+                append(&mut key, item, descends);
+                key
+            };
+            items.into_iter().min_by_key(sort_key).unwrap_or(Cell::Null)
+        }
         Cell::Int(status) if attribute.is_status() => {
             let status = i32::try_from(status)
                 .ok()
@@ -129,7 +145,7 @@ pub(crate) fn cell<'a>(row: &'a VisibilityRecord, attribute: &Attribute) -> Cell
 /// Appends a value to a sort key, so that keys sort by it. A missing value comes last in either direction.
 ///
 /// For descending order the value's bytes are inverted. That works because no encoded value is a prefix of another.
-fn append(key: &mut Vec<u8>, cell: Cell<'_>, descends: bool) {
+fn append(key: &mut Vec<u8>, cell: &Cell<'_>, descends: bool) {
     key.push(SOME);
     let value_start = key.len();
 
@@ -144,9 +160,9 @@ fn append(key: &mut Vec<u8>, cell: Cell<'_>, descends: bool) {
             }
             key.extend([0, 1]);
         }
-        Cell::Int(value) | Cell::Time(value) => key.extend(sortable(value).to_be_bytes()),
-        Cell::Double(value) => key.extend(crate::index::sortable(value).to_be_bytes()),
-        Cell::Null | Cell::List(_) => {
+        Cell::Int(value) | Cell::Time(value) => key.extend(sortable(*value).to_be_bytes()),
+        Cell::Double(value) => key.extend(crate::index::sortable(*value).to_be_bytes()),
+        Cell::Null | Cell::List(_) | Cell::Several(_) => {
             key.pop();
             key.push(NONE);
         }

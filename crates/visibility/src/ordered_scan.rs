@@ -5,6 +5,8 @@
 //! caller must read and sort the whole group: the order has further attributes, or the index does not tell all values apart (it cuts
 //! long texts, and keeps integers as floats).
 //!
+//! A row with a list is met in the group of each item, and belongs to the first of them.
+//!
 //! What has no ordered index is not scanned: `HistoryLength`, `ExecutionDuration` and the like.
 
 use std::cmp::Ordering;
@@ -161,6 +163,26 @@ impl OrderedScan {
         }
     }
 
+    /// Makes the scan begin at the first value, if the filter has it begin later and the attribute holds lists. A row can
+    /// match by one item, and have the place of an earlier one. `count` returns how many rows an access path yields.
+    pub(crate) fn allow_for_lists(&mut self, count: &mut dyn FnMut(&Access, usize) -> usize) {
+        let Place::Attribute(name) = &self.attribute.place else {
+            return;
+        };
+        let first_bound = if self.descends {
+            &mut self.bounds.1
+        } else {
+            &mut self.bounds.0
+        };
+
+        // A bound outside the attribute's postings is that of `IS NULL`, which no list matches.
+        let begins_late = *first_bound != self.prefix && first_bound.starts_with(&self.prefix);
+        let rows_with_lists = Access::Points(vec![Point::Posting(index::of_several(name))]);
+        if begins_late && count(&rows_with_lists, 1) > 0 {
+            first_bound.clone_from(&self.prefix);
+        }
+    }
+
     /// The lower and upper bound that a condition on the scanned attribute implies, in the form of [`Self::bounds`].
     fn ends(&self, condition: &Condition) -> Option<(Vec<u8>, Vec<u8>)> {
         if self.by == By::Start {
@@ -187,7 +209,7 @@ impl OrderedScan {
     /// it was when the first page was read ([`crate::as_of`]).
     #[must_use]
     pub fn group(&self, row: &VisibilityRecord) -> Group {
-        Some(match (self.by, cell(row, &self.attribute)) {
+        Some(match (self.by, cell(row, &self.attribute, self.descends)) {
             (_, Cell::Null | Cell::List(_)) => return None,
             (By::Type, Cell::Text(name)) => index::of_type_of_any_status(&name),
             (By::Start, Cell::Time(micros)) => index::of_start(micros),
@@ -199,7 +221,7 @@ impl OrderedScan {
                     Cell::Int(value) => Literal::Double(value as f64),
                     Cell::Double(value) => Literal::Double(value),
                     Cell::Time(micros) => Literal::Time(micros),
-                    Cell::Null | Cell::List(_) => return None,
+                    Cell::Null | Cell::List(_) | Cell::Several(_) => return None,
                 };
                 match (&self.attribute.place, literal) {
                     (Place::Attribute(name), Literal::Double(value)) => {

@@ -169,7 +169,8 @@ impl Plan {
         let is_small = plan
             .estimate
             .is_some_and(|estimate| !estimate.reached_limit);
-        if !is_small && let Some(walk) = OrderedScan::of(order, condition) {
+        if !is_small && let Some(mut walk) = OrderedScan::of(order, condition) {
+            walk.allow_for_lists(count);
             plan.access = Access::Scan;
             plan.walk = Some(walk);
             plan.estimate = None;
@@ -426,6 +427,7 @@ fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> 
             attribute,
             negated: false,
             any,
+            ..
         } => {
             let Place::Attribute(name) = &attribute.place else {
                 return None;
@@ -441,24 +443,21 @@ fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> 
             attribute,
             negated: false,
             phrases,
+            ..
         } => {
-            let Place::Attribute(name) = &attribute.place else {
-                return None;
-            };
-
-            // A text that has a phrase has each of its words, so it is enough to look up the longest. Texts with too
-            // many words to index have a posting of their own, which is read as well.
+            // A text that has a phrase has each of its words, so it is enough to look up the longest.
             let longest_words = phrases
                 .iter()
                 .filter_map(|phrase| phrase.iter().max_by_key(|word| word.len()));
-            let words = longest_words.map(|word| index::of_word(name, word));
-            (
-                attribute,
-                words
-                    .chain([index::of_many_words(name)])
-                    .map(Point::Posting)
-                    .collect(),
-            )
+            (attribute, word_points(attribute, longest_words)?)
+        }
+        Condition::MatchesText {
+            attribute,
+            negated: false,
+            query,
+        } => {
+            let words = query.indexed_words()?;
+            (attribute, word_points(attribute, words.iter())?)
         }
         other => {
             let (attribute, values) = fixed_columns::values(other)?;
@@ -484,6 +483,22 @@ fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> 
         label,
         has_status: is_type && statuses.is_some(),
     })
+}
+
+/// The index lookups (points) that find the rows whose Text attribute has any of these words. Texts with too many words
+/// to index have a posting of their own, which is read as well.
+fn word_points<'a>(
+    attribute: &Attribute,
+    words: impl Iterator<Item = &'a String>,
+) -> Option<Vec<Point>> {
+    let Place::Attribute(name) = &attribute.place else {
+        return None;
+    };
+
+    let postings = words
+        .map(|word| index::of_word(name, word))
+        .chain([index::of_many_words(name)]);
+    Some(postings.map(Point::Posting).collect())
 }
 
 /// The index lookups (points) that find the rows in which `attribute` equals `value`. `None` if the index cannot look

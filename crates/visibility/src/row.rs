@@ -19,7 +19,28 @@ pub enum Cell<'a> {
     Double(f64),
     /// Microseconds since the epoch.
     Time(i64),
+    /// The value of a KeywordList.
     List(Vec<String>),
+    /// Two or more values in an attribute of another type. None of them is null or a list.
+    Several(Vec<Cell<'static>>),
+}
+
+impl Cell<'_> {
+    /// The values that a condition tests one by one: those of [`Cell::Several`], or else the cell itself.
+    pub fn items(&self) -> &[Cell<'_>] {
+        match self {
+            Self::Several(items) => items,
+            single => std::slice::from_ref(single),
+        }
+    }
+
+    /// The string of a Keyword or a Text.
+    pub fn text(&self) -> Option<&str> {
+        match self {
+            Self::Text(text) => Some(text),
+            _ => None,
+        }
+    }
 }
 
 /// Reads an attribute of a row.
@@ -86,14 +107,24 @@ fn read_attribute(row: &VisibilityRecord, name: &str, kind: Kind) -> Cell<'stati
         return Cell::Null;
     };
 
-    // A list of one stands for its element.
-    let value = match value {
-        Value::Array(mut items) if kind != Kind::KeywordList && items.len() == 1 => {
-            items.pop().unwrap_or_default()
-        }
-        other => other,
+    let cell = match value {
+        Value::Array(items) if kind != Kind::KeywordList => cell_of_list(items, kind),
+        single => cell(single, kind),
     };
-    cell(value, kind).unwrap_or(Cell::Null)
+    cell.unwrap_or(Cell::Null)
+}
+
+/// Converts a list in an attribute that is no KeywordList. Returns `None` if it is empty, or an item has another type.
+fn cell_of_list(items: Vec<Value>, kind: Kind) -> Option<Cell<'static>> {
+    let cells = items.into_iter().map(|item| cell(item, kind));
+    let mut cells: Vec<_> = cells.collect::<Option<_>>()?;
+
+    // A list of one stands for its item.
+    if cells.len() > 1 {
+        Some(Cell::Several(cells))
+    } else {
+        cells.pop()
+    }
 }
 
 /// Converts search attributes to the form that list responses have. The registered type becomes the payload's `type`, and a list of one

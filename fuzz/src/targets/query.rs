@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
-use mainstay_visibility::Query;
+use mainstay_visibility::{FilterRules, Query};
 
 use super::{Target, shape};
 
@@ -88,12 +88,15 @@ impl Target for Filters {
                     run_id: "r".into(),
                     ..Default::default()
                 };
+                if let Ok(on_postgres) = query.clone().with_rules(FilterRules::Postgres) {
+                    let _ = (on_postgres.matches(&row), on_postgres.plan(&mut |_, _| 1));
+                }
                 let first = query.matches(&row);
                 if query.matches(&row) != first {
                     return Err("a filter answers one row twice otherwise".into());
                 }
                 let _ = (
-                    query.group_value(&row),
+                    query.group_values(&row),
                     query.status(),
                     query.shows_system(),
                 );

@@ -106,6 +106,10 @@ impl ArchivalService for Archival {
             types.extend(namespace.search_attributes.clone());
             let query = Query::parse_filter(&filter, &types).map_err(Error::InvalidArgument)?;
 
+            // Archived runs follow the namespace's rules, as they did before they expired.
+            let rules = mainstay_visibility::FilterRules::of_namespace(&namespace.data);
+            let query = query.with_rules(rules).map_err(Error::InvalidArgument)?;
+
             let (rows, next) = location
                 .list(&folder, &query, size, after)
                 .await

@@ -88,7 +88,11 @@ fn initiated_attributes(
     let parent = &completion.run.record;
 
     let search_attributes = match &attributes.search_attributes {
-        Some(given) => Some(completion.typed_search_attributes(given)?),
+        Some(given) => Some(super::properties::attributes_of_new_run(
+            completion,
+            given,
+            Cause::BadStartChildExecutionAttributes,
+        )?),
         None => None,
     };
     let task_queue = match &attributes.task_queue {

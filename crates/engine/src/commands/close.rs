@@ -195,7 +195,11 @@ pub(super) fn continue_as_new(
     };
 
     let search_attributes = match &attributes.search_attributes {
-        Some(given) => Some(completion.typed_search_attributes(given)?),
+        Some(given) => Some(super::properties::attributes_of_new_run(
+            completion,
+            given,
+            Cause::BadContinueAsNewAttributes,
+        )?),
         None => None,
     };
     validate_continuation(completion, attributes, workflow_type, task_queue)?;

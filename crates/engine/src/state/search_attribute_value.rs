@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::enums::v1::IndexedValueType as Type;
+use mainstay_base::features;
 use serde_json::Value;
 
 /// Checks that a payload has the type `kind`, and returns whether it holds a value. Null and an
-/// empty list hold none, and fit every type.
+/// empty list hold none, and fit every type. `level` is the feature level.
 ///
 /// # Errors
 /// The offending value, formatted for Temporal's error text.
-pub(crate) fn check(kind: Type, payload: &Payload) -> Result<bool, String> {
+pub(crate) fn check(kind: Type, payload: &Payload, level: u32) -> Result<bool, String> {
     if payload.metadata.get("encoding").map(Bytes::as_ref) == Some(b"binary/null") {
         return Ok(false);
     }
@@ -18,18 +19,28 @@ pub(crate) fn check(kind: Type, payload: &Payload) -> Result<bool, String> {
         return Err("value from <payload that is not JSON>".into());
     };
 
-    let unwrapped = match &value {
+    let is_valid = match &value {
         Value::Null => return Ok(false),
         Value::Array(items) if items.is_empty() => return Ok(false),
-        // A scalar may be given as a list of one item.
-        Value::Array(items) if items.len() == 1 && kind != Type::KeywordList => &items[0],
-        other => other,
+        Value::Array(items) if kind != Type::KeywordList => {
+            // A list of one item has always stood for that item.
+            let is_allowed = items.len() == 1 || level >= features::LISTS_IN_ANY_ATTRIBUTE;
+            is_allowed && items.iter().all(|item| has_type(item, kind))
+        }
+        other => has_type(other, kind),
     };
-    if has_type(unwrapped, kind) {
+    if is_valid {
         Ok(true)
     } else {
         Err(format_like_go(&value))
     }
+}
+
+/// Whether a payload is a list of two or more items.
+pub(crate) fn has_several_items(payload: &Payload) -> bool {
+    // Every write of a visibility record comes here, and few values are worth parsing.
+    payload.data.trim_ascii_start().starts_with(b"[")
+        && serde_json::from_slice::<Vec<Value>>(&payload.data).is_ok_and(|items| items.len() > 1)
 }
 
 fn has_type(value: &Value, kind: Type) -> bool {
@@ -164,19 +175,28 @@ mod tests {
 
     #[test]
     fn values_have_their_type() {
-        assert_eq!(check(Type::Int, &value("42")), Ok(true));
-        assert_eq!(check(Type::Int, &value("4.0")), Err("4".into()));
-        assert_eq!(check(Type::Keyword, &value(r#"["one"]"#)), Ok(true));
+        let check = |kind, json| check(kind, &value(json), features::NEWEST);
+        assert_eq!(check(Type::Int, "42"), Ok(true));
+        assert_eq!(check(Type::Int, "4.0"), Err("4".into()));
+        assert_eq!(check(Type::Keyword, r#"["one"]"#), Ok(true));
+        assert_eq!(check(Type::KeywordList, "[1]"), Err("[1]".into()));
         assert_eq!(
-            check(Type::Keyword, &value(r#"["a","b"]"#)),
-            Err("[a b]".into())
-        );
-        assert_eq!(check(Type::KeywordList, &value("[1]")), Err("[1]".into()));
-        assert_eq!(
-            check(Type::Datetime, &value("\"yesterday\"")),
+            check(Type::Datetime, "\"yesterday\""),
             Err("yesterday".into())
         );
-        assert_eq!(check(Type::Bool, &value("null")), Ok(false));
+        assert_eq!(check(Type::Bool, "null"), Ok(false));
+    }
+
+    #[test]
+    fn any_type_takes_a_list_from_its_level_on() {
+        let level = features::LISTS_IN_ANY_ATTRIBUTE;
+        let list = value(r#"["a","b"]"#);
+        assert_eq!(check(Type::Keyword, &list, level), Ok(true));
+        assert_eq!(check(Type::Keyword, &list, level - 1), Err("[a b]".into()));
+
+        for mixed in ["[1,\"2\"]", "[1,null]", "[1,[2]]"] {
+            assert!(check(Type::Int, &value(mixed), level).is_err(), "{mixed}");
+        }
     }
 
     #[test]

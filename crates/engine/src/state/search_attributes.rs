@@ -5,7 +5,7 @@
 //! that to decode it.
 
 use bytes::Bytes;
-use mainstay_api::record::NamespaceRecord;
+use mainstay_api::record::{NamespaceRecord, VisibilityRecord};
 use mainstay_api::temporal::common::v1::{Memo, Payload, SearchAttributes};
 use mainstay_api::temporal::enums::v1::{IndexedValueType as Type, VersioningBehavior};
 use mainstay_base::{Reason, features};
@@ -14,6 +14,8 @@ use crate::state::run::Run;
 use crate::state::search_attribute_value as value;
 use crate::state::transaction::Transaction;
 use crate::state::versioning;
+
+pub use crate::state::search_attribute_limits::{Excess, check_count, check_sizes};
 
 // Keys in a payload's metadata.
 const TYPE: &str = "type";
@@ -133,10 +135,24 @@ pub fn add_type(
 ) -> Result<bool, String> {
     let kind = type_of(name, namespace)?;
     let registered = type_name(kind);
-    let is_set = value::check(kind, value).map_err(|shown| {
+    let is_set = value::check(kind, value, level).map_err(|shown| {
         format!("invalid value for search attribute {name} of type {registered}: {shown}")
     })?;
 
+    write_type(value, kind, level);
+    Ok(is_set)
+}
+
+/// Adds the registered type to the metadata of `value` as [`add_type`] does, without a check of the value. An attribute
+/// that may not be set stays as it is.
+pub(crate) fn name_type(name: &str, value: &mut Payload, namespace: &NamespaceRecord, level: u32) {
+    if let Ok(kind) = type_of(name, namespace) {
+        write_type(value, kind, level);
+    }
+}
+
+/// Writes the registered type `kind` into the metadata of a value.
+fn write_type(value: &mut Payload, kind: Type, level: u32) {
     // Workflow code finds a value only under the type with which it was set. So another type that
     // the client has named stays, and the registered one goes under a key of its own.
     let mut key = TYPE;
@@ -147,10 +163,8 @@ pub fn add_type(
         }
     }
 
-    value
-        .metadata
-        .insert(key.into(), Bytes::from_static(registered.as_bytes()));
-    Ok(is_set)
+    let registered = Bytes::from_static(type_name(kind).as_bytes());
+    value.metadata.insert(key.into(), registered);
 }
 
 /// Whether the metadata of a value names a valid type other than `registered`.
@@ -179,6 +193,32 @@ pub(crate) fn typed(
     Ok(typed)
 }
 
+/// Whether a visibility record has a list of several items in an attribute that is not known to be a KeywordList.
+#[must_use]
+pub fn has_list_in_single_type(record: &VisibilityRecord) -> bool {
+    let is_keyword_list = |payload: &Payload| {
+        let registered = payload.metadata.get(mainstay_api::INDEXED_TYPE);
+        registered
+            .or_else(|| payload.metadata.get(TYPE))
+            .is_some_and(|name| name == type_name(Type::KeywordList))
+    };
+
+    record
+        .search_attributes
+        .iter()
+        .flat_map(|all| all.indexed_fields.values())
+        .any(|payload| !is_keyword_list(payload) && value::has_several_items(payload))
+}
+
+/// Whether the server sets an attribute by itself, so that it is no part of what a client or a workflow has asked for.
+#[must_use]
+pub fn is_set_by_server(name: &str) -> bool {
+    let is_predefined_for_server = [BUILD_IDS, CHECKSUMS, PAUSE_INFO, PROBLEMS].contains(&name);
+    is_predefined_for_server
+        || name.starts_with("TemporalScheduled")
+        || SYSTEM.iter().any(|(system, _)| *system == name)
+}
+
 /// Whether a payload encodes null, which in an upsert removes the field.
 fn is_null(value: &Payload) -> bool {
     let encoding = value.metadata.get(ENCODING).map(|e| e.as_ref());
@@ -194,9 +234,8 @@ fn is_removal(value: &Payload) -> bool {
     is_null(value) || value.data.trim_ascii() == b"[]"
 }
 
-/// Upserts search attributes of a run. Null or an empty list removes an attribute.
-pub(crate) fn merge(tx: &Transaction<'_>, run: &mut Run, upserted: &SearchAttributes) {
-    let attributes = attributes_mut(tx, run);
+/// Applies an upsert to search attributes. Null or an empty list removes an attribute.
+pub fn upsert(attributes: &mut SearchAttributes, upserted: &SearchAttributes) {
     for (name, value) in &upserted.indexed_fields {
         if is_removal(value) {
             attributes.indexed_fields.remove(name);
@@ -206,6 +245,11 @@ pub(crate) fn merge(tx: &Transaction<'_>, run: &mut Run, upserted: &SearchAttrib
                 .insert(name.clone(), value.clone());
         }
     }
+}
+
+/// Upserts search attributes of a run.
+pub(crate) fn merge(tx: &Transaction<'_>, run: &mut Run, upserted: &SearchAttributes) {
+    upsert(attributes_mut(tx, run), upserted);
 
     // The record caches facts about two attributes, which the upsert may have changed.
     run.record.problems_reported = has_problems(run.details(tx).search_attributes.as_ref());
@@ -257,12 +301,13 @@ pub(crate) fn first_memo(tx: &Transaction<'_>, memo: Option<Memo>) -> Option<Mem
 #[allow(deprecated)]
 pub(crate) fn show_checksums(tx: &Transaction<'_>, run: &mut Run) {
     let reset_points = &run.details(tx).reset_points;
-    let checksums: Vec<String> = reset_points
+    let mut checksums: Vec<String> = reset_points
         .iter()
         .flat_map(|reset_points| &reset_points.points)
         .map(|point| point.binary_checksum.clone())
         .filter(|checksum| !checksum.is_empty())
         .collect();
+    fit_limit(tx, &mut checksums, 0);
 
     attributes_mut(tx, run)
         .indexed_fields
@@ -294,6 +339,10 @@ pub(crate) fn add_build_id(tx: &Transaction<'_>, run: &mut Run, build_id: &str) 
     if !build_id.is_empty() {
         add_once(format!("{UNVERSIONED}:{build_id}"));
     }
+
+    // The marker stays even if the list is too large.
+    let marker_count = usize::from(builds.first().is_some_and(|first| first == UNVERSIONED));
+    fit_limit(tx, &mut builds, marker_count);
 
     if builds != before {
         fields.insert(BUILD_IDS.into(), keyword_list(&builds));
@@ -379,7 +428,11 @@ pub(crate) fn show_activity_failures(attributes: &mut Option<SearchAttributes>, 
 
 /// Sets `TemporalPauseInfo` to `entries`, or removes it if there are none.
 pub(crate) fn set_paused(tx: &Transaction<'_>, run: &mut Run, entries: &[String]) {
-    let new_value = (!entries.is_empty()).then(|| keyword_list(entries));
+    let mut shown = entries.to_vec();
+    fit_limit(tx, &mut shown, 0);
+
+    // An entry that does not fit by itself leaves no value, like a run with nothing paused.
+    let new_value = (!shown.is_empty()).then(|| keyword_list(&shown));
     let old_value = run
         .details(tx)
         .search_attributes
@@ -395,6 +448,29 @@ pub(crate) fn set_paused(tx: &Transaction<'_>, run: &mut Run, entries: &[String]
         None => fields.remove(PAUSE_INFO),
     };
     run.mark_listed();
+}
+
+/// Shortens a list that the server maintains to the limit of one value, from the feature level on that demands it.
+fn fit_limit(tx: &Transaction<'_>, items: &mut Vec<String>, protected_count: usize) {
+    if tx.has(features::LIMITS_ON_EVERY_WAY_IN) {
+        let size_max = tx.context.limits.attribute_size as usize;
+        drop_oldest(items, protected_count, size_max);
+    }
+}
+
+/// Drops the first items of a list until it is encoded in at most `size_max` bytes, as Temporal does with `BuildIds`. The
+/// first `protected_count` items stay in any case.
+pub(crate) fn drop_oldest(items: &mut Vec<String>, protected_count: usize, size_max: usize) {
+    // Each item is followed by a comma or by the closing bracket.
+    let size_of = |item: &String| quote(item).len() + 1;
+    let mut size = "[".len() + items.iter().map(size_of).sum::<usize>();
+
+    let mut first_kept = protected_count;
+    while size > size_max && first_kept < items.len() {
+        size -= size_of(&items[first_kept]);
+        first_kept += 1;
+    }
+    items.drain(protected_count..first_kept);
 }
 
 /// Encodes strings as the value of a KeywordList attribute.
@@ -498,6 +574,18 @@ fn parse_early(data: &[u8]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_loses_its_oldest_items_until_it_fits() {
+        let fitted = |size_max| {
+            let mut items = ["marker", "old", "new"].map(String::from).to_vec();
+            drop_oldest(&mut items, 1, size_max);
+            keyword_list(&items).data
+        };
+        assert_eq!(fitted(22), r#"["marker","old","new"]"#);
+        assert_eq!(fitted(21), r#"["marker","new"]"#);
+        assert_eq!(fitted(1), r#"["marker"]"#);
+    }
 
     #[test]
     fn a_build_is_read_as_it_was_written() {

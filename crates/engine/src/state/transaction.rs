@@ -632,7 +632,9 @@ impl<'a> Transaction<'a> {
         self.changes.push(Change::RaiseLowWaterMark(lowest));
     }
 
-    pub(crate) fn put_visibility(&mut self, record: VisibilityRecord) {
+    pub(crate) fn put_visibility(&mut self, mut record: VisibilityRecord) {
+        record.has_indexed_lists = self.has(features::LISTS_IN_ANY_ATTRIBUTE)
+            && super::search_attributes::has_list_in_single_type(&record);
         debug_assert!(
             record.namespace_id == self.entity.namespace_id,
             "another namespace would list it"

@@ -3,14 +3,17 @@
 //!
 //! They change with a completed workflow task or an override, and do not show a transition.
 
+use std::collections::BTreeSet;
+
 use mainstay_api::temporal::common::v1::SearchAttributes;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion as Version;
 use mainstay_api::temporal::enums::v1::VersioningBehavior as Behavior;
+use mainstay_base::features;
 
 use crate::state::run::Run;
 use crate::state::run_version::{name_of, settled_behavior, settled_version};
 use crate::state::search_attributes::{
-    BEHAVIOR, BUILD_IDS, UNVERSIONED, keyword_list, parse_json, quote, typed_json,
+    BEHAVIOR, BUILD_IDS, UNVERSIONED, drop_oldest, keyword_list, parse_json, quote, typed_json,
 };
 use crate::state::transaction::Transaction;
 
@@ -19,7 +22,7 @@ const VERSION: &str = "TemporalWorkerDeploymentVersion";
 const USED_VERSIONS: &str = "TemporalUsedWorkerDeploymentVersions";
 /// The prefix of the item in `BuildIds` that names the version of a pinned run.
 const PINNED_PREFIX: &str = "pinned:";
-/// The most bytes of an encoded list. Beyond that its oldest items are dropped.
+/// The most bytes of an encoded list, before log entries carried the limit of a search attribute's value.
 const LIST_BYTES_MAX: usize = 2 << 10;
 
 /// Brings the run's versioning search attributes up to date.
@@ -55,13 +58,21 @@ pub(crate) fn show(
     set_keyword(&mut attributes, DEPLOYMENT, deployment_name);
     set_keyword(&mut attributes, VERSION, &version_name);
     set_keyword(&mut attributes, BEHAVIOR, behavior_name);
-    update_build_ids(&mut attributes, behavior, &version_name, build_id);
+
+    let size_max = if tx.has(features::LIMITS_ON_EVERY_WAY_IN) {
+        tx.context.limits.attribute_size as usize
+    } else {
+        LIST_BYTES_MAX
+    };
+    update_build_ids(&mut attributes, behavior, &version_name, build_id, size_max);
 
     if let Some(used_version) = used_version {
         let mut versions = read_list(&attributes, USED_VERSIONS);
         versions.push(version_text(used_version));
         // If the list is too large, its oldest items are dropped. The 0 exempts none of them.
-        set_list(&mut attributes, USED_VERSIONS, distinct(versions), 0);
+        let mut versions = distinct(versions);
+        drop_oldest(&mut versions, 0, size_max);
+        set_list(&mut attributes, USED_VERSIONS, &versions);
     }
 
     if attributes != before {
@@ -77,6 +88,7 @@ fn update_build_ids(
     behavior: Behavior,
     version_name: &str,
     build_id: &str,
+    size_max: usize,
 ) {
     let mut builds = read_list(attributes, BUILD_IDS);
     builds.retain(|build| build != UNVERSIONED && !build.starts_with(PINNED_PREFIX));
@@ -92,7 +104,8 @@ fn update_build_ids(
     // The marker stays even if the list is too large, and its oldest builds are dropped.
     let marker_count = items.len();
     items.extend(distinct(builds));
-    set_list(attributes, BUILD_IDS, items, marker_count);
+    drop_oldest(&mut items, marker_count, size_max);
+    set_list(attributes, BUILD_IDS, &items);
 }
 
 /// A version as search attributes spell it.
@@ -101,14 +114,10 @@ fn version_text(version: &Version) -> String {
 }
 
 /// Removes duplicates, and keeps the order of first occurrences.
-fn distinct(items: Vec<String>) -> Vec<String> {
-    let mut unique = Vec::new();
-    for item in items {
-        if !unique.contains(&item) {
-            unique.push(item);
-        }
-    }
-    unique
+fn distinct(mut items: Vec<String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    items.retain(|item| seen.insert(item.clone()));
+    items
 }
 
 /// Sets a Keyword attribute, or removes it if `value` is empty.
@@ -131,24 +140,11 @@ fn read_list(attributes: &SearchAttributes, name: &str) -> Vec<String> {
 }
 
 /// Sets a KeywordList attribute, or removes it if there are no items.
-///
-/// While the list is too large its oldest item is dropped, but never one of the first
-/// `protected_count`.
-fn set_list(
-    attributes: &mut SearchAttributes,
-    name: &str,
-    mut items: Vec<String>,
-    protected_count: usize,
-) {
-    let mut value = keyword_list(&items);
-    while value.data.len() > LIST_BYTES_MAX && items.len() > protected_count {
-        items.remove(protected_count);
-        value = keyword_list(&items);
-    }
-
+fn set_list(attributes: &mut SearchAttributes, name: &str, items: &[String]) {
     if items.is_empty() {
         attributes.indexed_fields.remove(name);
     } else {
+        let value = keyword_list(items);
         attributes.indexed_fields.insert(name.into(), value);
     }
 }

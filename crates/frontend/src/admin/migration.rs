@@ -148,6 +148,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 }
                 self.mark_untrusted_tokens(caller, &mut run.events);
                 mainstay_engine::check_copy_under(&entity, run, blobs.limits, blobs.level)?;
+                search_attributes::of_history(&run.events, self.0.blobs(&namespace))?;
             }
             Some(Change::RemovedRunId(id)) => {
                 validate::workflow_id(&entity, blobs.existing_id_length())?;

@@ -1,10 +1,18 @@
-//! Search attributes as a client sets them: how many, how large, and the engine's checks of each.
+//! Search attributes as a client sets or imports them: how many, how large, and the engine's checks of each. Also the
+//! namespace's choice of rules for filters on them.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::common::v1::SearchAttributes;
-use mainstay_engine::search_attributes::add_type;
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
+use mainstay_base::features;
+use mainstay_engine::Error;
+use mainstay_engine::search_attributes::{
+    Excess, add_type, check_count, check_sizes, is_set_by_server, upsert,
+};
+use mainstay_visibility::FilterRules;
 use prost::Message;
 
 use crate::status::{CallResult, invalid};
@@ -19,16 +27,8 @@ pub(crate) fn normalise(
     blobs: Blobs,
 ) -> CallResult<()> {
     let Some(all) = attributes else { return Ok(()) };
-    let count_max = blobs.limits.attribute_count as usize;
-    let size_max = blobs.limits.attribute_size as usize;
-    let total_max = blobs.limits.attributes_size as usize;
-
-    let count = all.indexed_fields.len();
-    if count > count_max {
-        return Err(invalid(format!(
-            "number of search attributes {count} exceeds limit {count_max}"
-        )));
-    }
+    let refusal = |excess: Excess| invalid(excess.to_string());
+    check_count(all, None, &blobs.limits).map_err(refusal)?;
 
     let mut typed_fields = BTreeMap::new();
     for (name, mut value) in std::mem::take(&mut all.indexed_fields) {
@@ -38,22 +38,7 @@ pub(crate) fn normalise(
         }
     }
     all.indexed_fields = typed_fields;
-
-    for (name, value) in &all.indexed_fields {
-        let size = value.data.len();
-        if size > size_max {
-            return Err(invalid(format!(
-                "search attribute {name} value size {size} exceeds size limit {size_max}"
-            )));
-        }
-    }
-
-    let total = all.encoded_len();
-    if total > total_max {
-        return Err(invalid(format!(
-            "total size of search attributes {total} exceeds size limit {total_max}"
-        )));
-    }
+    check_sizes(all, None, &blobs.limits).map_err(refusal)?;
 
     if all.indexed_fields.is_empty() {
         *attributes = None;
@@ -61,9 +46,69 @@ pub(crate) fn normalise(
     Ok(())
 }
 
+/// Checks the search attributes of a history that is imported or migrated: the number in each event, and the sizes of
+/// those that the run has at the end.
+pub(crate) fn of_history(events: &[Bytes], blobs: Blobs) -> CallResult<()> {
+    if blobs.level < features::LIMITS_ON_EVERY_WAY_IN {
+        return Ok(());
+    }
+    let refusal = |excess: Excess| {
+        invalid(format!(
+            "the history has more than this namespace's limits of search attributes allow: {excess}"
+        ))
+    };
+
+    let mut merged = SearchAttributes::default();
+    let mut set_by_server = SearchAttributes::default();
+    for mut given in events.iter().filter_map(set_by_event) {
+        // What a server adds to a start is on top of the number and the total, here too.
+        let fields = given.indexed_fields.into_iter();
+        let (of_server, of_user) = fields.partition(|(name, _)| is_set_by_server(name));
+        given.indexed_fields = of_user;
+        let of_server = SearchAttributes {
+            indexed_fields: of_server,
+        };
+
+        check_count(&given, None, &blobs.limits).map_err(refusal)?;
+        upsert(&mut merged, &given);
+        upsert(&mut set_by_server, &of_server);
+    }
+
+    check_sizes(&merged, None, &blobs.limits).map_err(refusal)?;
+    check_sizes(&set_by_server, None, &blobs.limits).map_err(refusal)
+}
+
+/// The search attributes that an event gives to its own run. One that cannot be decoded is refused by the engine.
+fn set_by_event(event: &Bytes) -> Option<SearchAttributes> {
+    match HistoryEvent::decode(event.clone()).ok()?.attributes? {
+        Attributes::WorkflowExecutionStartedEventAttributes(started) => started.search_attributes,
+        Attributes::UpsertWorkflowSearchAttributesEventAttributes(upserted) => {
+            upserted.search_attributes
+        }
+        _ => None,
+    }
+}
+
+/// Checks the rules for filters that a request puts into a namespace's data, if it names any. `level` is the feature level.
+pub(crate) fn filter_rules(data: &BTreeMap<String, String>, level: u32) -> CallResult<()> {
+    const KEY: &str = FilterRules::KEY;
+
+    let Some(value) = data.get(KEY) else {
+        return Ok(());
+    };
+    let Some(rules) = FilterRules::parse(value) else {
+        return Err(invalid(format!("{KEY} must be postgres or elasticsearch")));
+    };
+
+    if rules != FilterRules::default() && level < features::FILTER_RULES {
+        let text = format!("{KEY} is available once all nodes of the cluster are upgraded");
+        return Err(Error::FailedPrecondition(text).into());
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use mainstay_api::temporal::common::v1::Payload;
     use mainstay_api::temporal::enums::v1::IndexedValueType as Type;
 
@@ -112,9 +157,10 @@ mod tests {
             "invalid value for search attribute I of type Int: 4"
         );
         assert_eq!(
-            set("K", r#"["a","b"]"#).unwrap_err(),
-            "invalid value for search attribute K of type Keyword: [a b]"
+            set("K", r#"["a",2]"#).unwrap_err(),
+            "invalid value for search attribute K of type Keyword: [a 2]"
         );
+        assert!(set("K", r#"["a","b"]"#).is_ok());
         assert!(set("K", r#"["one"]"#).is_ok());
         assert_eq!(
             set("L", "[1]").unwrap_err(),

@@ -65,6 +65,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         name_is_set(&request.namespace)?;
         validate::length("Namespace", &request.namespace)?;
+        validate::search_attributes::filter_rules(&request.data, self.service.feature_level())?;
         let retention_ns = retention(
             request.workflow_execution_retention_period.as_ref(),
             self.retention_min_ns(),
@@ -200,6 +201,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<UpdateNamespaceResponse> {
         let request = call.request;
         name_is_set(&request.namespace)?;
+        if let Some(info) = &request.update_info {
+            validate::search_attributes::filter_rules(&info.data, self.service.feature_level())?;
+        }
+
         // After this timeout the attempts of a silent worker are retried. It is given as a key in the namespace's data.
         // `None` leaves it as it is.
         let lost_worker_timeout_ns = match &request.update_info {

@@ -4,4 +4,5 @@ pub(crate) mod batches;
 pub(crate) mod delete_namespace;
 pub(crate) mod describe_batch;
 pub(crate) mod drainage;
+pub(crate) mod index_lists;
 pub(crate) mod namespace_holds;

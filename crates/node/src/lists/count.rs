@@ -39,18 +39,20 @@ impl Groups {
             return true;
         }
 
-        let value = query.group_value(row);
-        let key = (query.group_rank(row), value.data.to_vec());
-        if self.by_value.len() >= GROUPS_MAX && !self.by_value.contains_key(&key) {
-            self.overflowed = true;
-            return false;
-        }
+        // A row with a list counts in the group of each item.
+        for value in query.group_values(row) {
+            let key = (query.group_rank(row), value.data.to_vec());
+            if self.by_value.len() >= GROUPS_MAX && !self.by_value.contains_key(&key) {
+                self.overflowed = true;
+                return false;
+            }
 
-        let group = || AggregationGroup {
-            group_values: vec![value],
-            count: 0,
-        };
-        self.by_value.entry(key).or_insert_with(group).count += 1;
+            let group = || AggregationGroup {
+                group_values: vec![value],
+                count: 0,
+            };
+            self.by_value.entry(key).or_insert_with(group).count += 1;
+        }
         true
     }
 

@@ -22,7 +22,7 @@ use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::SORTED_MAX;
 use mainstay_visibility::plan::Access;
-use mainstay_visibility::{Query, shown};
+use mainstay_visibility::{FilterRules, Query, shown};
 
 use crate::lists::count::COUNTED_MAX;
 use crate::lists::request::{LOOKED_AT_MAX, ListRequest, spaces_of};
@@ -88,7 +88,8 @@ pub(crate) async fn explain_filter<R: Runtime>(
     // The filter may be that of a count or of a list. If it is neither, the error is that of the count.
     let custom = &namespace.search_attributes;
     let query = Query::parse(&filter, custom)
-        .or_else(|why| Query::parse_list(&filter, custom).map_err(|_| why));
+        .or_else(|why| Query::parse_list(&filter, custom).map_err(|_| why))
+        .and_then(|query| query.with_rules(FilterRules::of_namespace(&namespace.data)));
     let query = query.map_err(Error::InvalidArgument)?;
 
     let node = node.clone();

@@ -8,7 +8,7 @@ use mainstay_api::record::{SplitsRecord, VisibilityRecord};
 use mainstay_base::{EntityKind, Knob};
 use mainstay_engine::Error;
 use mainstay_shard::{ListPosition, ListSpace, Placement};
-use mainstay_visibility::Query;
+use mainstay_visibility::{FilterRules, Query};
 
 use crate::service::Namespace;
 
@@ -98,7 +98,11 @@ impl ListRequest {
             ListKind::NexusOperations => Query::parse_operations(filter, custom, counts),
             ListKind::Activities => Query::parse_activities(filter, custom, counts),
         };
-        query.map_err(Error::InvalidArgument)
+
+        let rules = FilterRules::of_namespace(&self.namespace.data);
+        query
+            .and_then(|query| query.with_rules(rules))
+            .map_err(Error::InvalidArgument)
     }
 
     /// The request as another node is sent it, with the table of slots that all shards must go by.

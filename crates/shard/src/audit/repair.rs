@@ -150,12 +150,16 @@ impl Shard {
     ) -> Result<VisibilityRecord, StorageError> {
         let details: Option<RunDetails> = self.record(entity, &details_row(run))?;
         let mut row = listed_run(entity, record, details.unwrap_or_default());
+        row.has_indexed_lists = self.level()? >= mainstay_base::features::LISTS_IN_ANY_ATTRIBUTE
+            && mainstay_engine::search_attributes::has_list_in_single_type(&row);
 
         // Messages from other workflows can cause transitions of a closed run, but lists show the
         // count as it was at the close. Only the old list row still has that.
         if let Some(value) = self.store().get(&self.keys().list_row(&row))? {
             let old_row: VisibilityRecord = decode("a list row", &value)?;
             row.state_transition_count = old_row.state_transition_count;
+            // The other replicas have the postings that the old row had.
+            row.has_indexed_lists = old_row.has_indexed_lists;
         }
         Ok(row)
     }

@@ -1,5 +1,6 @@
 //! One binary for all tests of this crate, since each one more would be compiled and linked with everything below it.
 
+mod lists;
 mod meaning;
 mod orders;
 mod plans;
@@ -27,19 +28,21 @@ fn custom() -> BTreeMap<String, i32> {
         .collect()
 }
 
-/// Filters with a value of another type than their attribute's: the recorded store compared them by accident. Newer releases of Temporal
-/// refuse them, and so does this crate.
-const OTHER_TYPES: [&str; 25] = [
+/// Filters that match here as on Postgres, and matched nothing in the recorded store.
+const QUOTED_BOOLEANS: [&str; 3] = [
     "CustomBoolField = 'TRUE'",
     "CustomBoolField = 'true'",
     "CustomBoolField = 'yes'",
+];
+
+/// Filters with a value of another type than their attribute's: the recorded store compared them by accident. Newer releases of Temporal
+/// refuse them, and so does this crate.
+const OTHER_TYPES: [&str; 19] = [
     "CustomBoolField = 1",
     "CustomDatetimeField > true",
-    "CustomDoubleField = '2.5'",
     "CustomDoubleField = 'x'",
     "CustomDoubleField = false",
     "CustomIntField = '2020-01-01T00:00:00Z'",
-    "CustomIntField = '5'",
     "CustomIntField = 'x'",
     "CustomIntField = true",
     "CustomIntField STARTS_WITH '5'",
@@ -52,7 +55,6 @@ const OTHER_TYPES: [&str; 25] = [
     "ExecutionDuration < true",
     "ExecutionStatus = 99",
     "ExecutionStatus = true",
-    "HistoryLength = '7'",
     "HistoryLength = 'x'",
     "WorkflowId = 1",
 ];

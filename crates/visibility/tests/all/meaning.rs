@@ -305,6 +305,10 @@ fn recorded_answers_over_recorded_rows() {
             if rows.is_empty() || ACCIDENTS.contains(&filter) {
                 continue;
             }
+            // The recorded store took a quoted boolean for a text that no row has. Postgres judges these.
+            if crate::QUOTED_BOOLEANS.contains(&filter) {
+                continue;
+            }
             if crate::OTHER_TYPES.contains(&filter) {
                 assert!(Query::parse(filter, &custom()).is_err(), "{filter}");
                 continue;
@@ -398,21 +402,20 @@ fn pins_hold_only_in_the_outermost_and() {
 fn groups_are_keywords() {
     let grouped = query("WorkflowType = 'T-1' GROUP BY `ExecutionStatus`");
     assert_eq!(grouped.group_by(), Some("ExecutionStatus"));
-    let value = grouped.group_value(&closed("a", Status::TimedOut, 1, 1));
+    let value = &grouped.group_values(&closed("a", Status::TimedOut, 1, 1))[0];
     assert_eq!(value.data.as_ref(), b"\"TimedOut\"");
     assert_eq!(value.metadata["type"].as_ref() as &[u8], b"Keyword");
     assert_eq!(value.metadata["encoding"].as_ref() as &[u8], b"json/plain");
     let division =
         query("TemporalNamespaceDivision IS NOT NULL GROUP BY TemporalNamespaceDivision");
     assert_eq!(
-        division
-            .group_value(&row("a", json!({ "TemporalNamespaceDivision": "d" })))
+        division.group_values(&row("a", json!({ "TemporalNamespaceDivision": "d" })))[0]
             .data
             .as_ref(),
         b"\"d\""
     );
     assert_eq!(
-        division.group_value(&row("a", json!({}))).data.as_ref(),
+        division.group_values(&row("a", json!({})))[0].data.as_ref(),
         b"\"\""
     );
     assert!(Query::parse_list("GROUP BY ExecutionStatus", &custom()).is_err());
@@ -537,7 +540,7 @@ proptest! {
     fn any_words_are_read_or_refused_and_tested(words in prop::collection::vec(word(), 0..14)) {
         if let Ok(query) = Query::parse(&words.join(" "), &custom()) {
             let some = row("a", json!({ "CustomIntField": 1, "CustomKeywordListField": ["a"], "CustomTextField": "a b" }));
-            let _ = (query.matches(&some), query.group_value(&some), query.plan(&mut |_, _| 7), query.status());
+            let _ = (query.matches(&some), query.group_values(&some), query.plan(&mut |_, _| 7), query.status());
         }
     }
 

@@ -271,8 +271,7 @@ fn counts_are_grouped_by_keywords() {
     }
     let grouped = Query::parse("GROUP BY K", &custom()).expect("a query");
     assert_eq!(
-        grouped
-            .group_value(&row(1, 1, None, &json!({ "K": "x" })))
+        grouped.group_values(&row(1, 1, None, &json!({ "K": "x" })))[0]
             .data
             .as_ref(),
         b"\"x\""

@@ -333,6 +333,10 @@ fn print_report(report: &Report) {
         }
     }
 
+    if let Some(rules) = report.filter_rules {
+        say(format_args!("  filter rules that fit the source: {rules}"));
+    }
+
     let warnings = finding_lines("warning", &report.warnings);
     let blockers = finding_lines("blocker", &report.blockers);
     for line in warnings.into_iter().chain(blockers) {

@@ -7,6 +7,7 @@
 
 mod activities;
 mod archival;
+mod attribute_lists;
 mod backlog;
 mod closing;
 mod deletion;

@@ -329,6 +329,8 @@ impl SearchAttributes {
         namespace.complete_first_tasks(TASK_QUEUE, decisions).await;
         self.check(&namespace.reconnected(), &rows).await;
         join_all(runs.iter().map(|run| namespace.terminate(run))).await;
+
+        super::attribute_lists::work(namespace).await;
     }
 
     async fn check(&self, namespace: &Namespace, rows: &[Row]) {

@@ -1,0 +1,100 @@
+"""A namespace chooses the rules of its filters, and they hold wherever a filter is evaluated."""
+
+import urllib.parse
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import grpc
+import pytest
+from attribute_calls import FLAGS, AttributeClient, encoded
+from support import Server, free_port, until
+from test_backups import done, mainstay
+
+KEY = "mainstay.filterRules"
+NAMES = {"exact": "orders", "joined": "orders_eu", "capital": "Orders west", "dashed": "my-orders, 2026"}
+ALL = "capital dashed exact joined"
+
+
+@pytest.fixture
+def ui_port() -> int:
+    return free_port()
+
+
+@pytest.fixture
+def server(tmp_path: Path, ui_port: int) -> Iterator[Server]:
+    with Server(*FLAGS, "--ui-port", str(ui_port), log=tmp_path / "log", headless=False) as server:
+        yield server
+
+
+@pytest.fixture
+def plain(server: Server) -> AttributeClient:
+    plain = AttributeClient(server)
+    for workflow_id, name in NAMES.items():
+        plain.start_with(workflow_id, {"Name": name, "Tags": [workflow_id], "Size": 7, "Urgent": True})
+    plain.start_with("bare", {})
+    return plain
+
+
+def choose(plain: AttributeClient, rules: str) -> None:
+    plain.call("UpdateNamespace", update_info={"data": {KEY: rules}})
+
+
+def test_the_choice_applies_to_existing_runs_and_can_be_taken_back(plain: AttributeClient) -> None:
+    def answers() -> list[str]:
+        return [plain.find(query) for query in ("Name = 'orders'", "Tags NOT IN ('exact', 'joined')", "Size = '7' AND Urgent = 'true'")]
+
+    by_default = [ALL, "bare capital dashed", ALL]
+    assert answers() == by_default
+    for way_back in ("elasticsearch", ""):
+        choose(plain, "postgres")
+        assert answers() == ["exact", "capital dashed", ALL]
+        choose(plain, way_back)
+        assert answers() == by_default
+
+
+def test_another_value_is_refused_with_the_right_ones(plain: AttributeClient, server: Server) -> None:
+    other = AttributeClient(server, "other")
+    for call in (lambda: choose(plain, "postgres12"),
+                 lambda: other.call("RegisterNamespace", workflow_execution_retention_period={"seconds": 86_400}, data={KEY: "mysql"})):
+        with pytest.raises(grpc.RpcError) as refused:
+            call()
+        assert (refused.value.code(), refused.value.details()) == (grpc.StatusCode.INVALID_ARGUMENT, f"{KEY} must be postgres or elasticsearch")
+
+
+def test_a_batch_job_terminates_only_what_postgres_finds(plain: AttributeClient) -> None:
+    choose(plain, "postgres")
+    plain.call("StartBatchOperation", job_id="job", reason="dropped", visibility_query="Name = 'orders' AND Urgent = 'true'", termination_operation={})
+    until(lambda: plain.call("DescribeBatchOperation", job_id="job").HasField("close_time"))
+    assert plain.find("ExecutionStatus = 'Terminated'") == "exact"
+
+    with pytest.raises(grpc.RpcError, match="an operator lacks its word"):
+        plain.call("StartBatchOperation", job_id="wrong", reason="dropped", visibility_query="Name = 'orders & west'", termination_operation={})
+
+
+def test_other_lists_and_the_ui_follow(plain: AttributeClient, server: Server, ui_port: int) -> None:
+    for name, text in NAMES.items():
+        attributes = encoded({"Name": text})
+        workflow = {"workflow_id": name, "workflow_type": {"name": "Any"}, "task_queue": {"name": "nobody"}}
+        plain.call("CreateSchedule", schedule_id=name, schedule={"action": {"start_workflow": workflow}}, search_attributes=attributes)
+        plain.call("StartActivityExecution", activity_id=name, activity_type={"name": "Any"}, task_queue={"name": "nobody"},
+                   start_to_close_timeout={"seconds": 600}, search_attributes=attributes)
+    query = "Name = 'orders'"
+
+    def counts() -> list[int]:
+        address = f"http://127.0.0.1:{ui_port}/namespaces/default/workflows?{urllib.parse.urlencode({'query': query})}"
+        with urllib.request.urlopen(address, timeout=30) as response:
+            page = response.read().decode()
+        return [
+            sum(f"/workflows/{name}" in page for name in NAMES),
+            len(plain.call("ListSchedules", query=query).schedules),
+            len(plain.call("ListActivityExecutions", query=query).executions),
+            *(plain.call(f"Count{kind}", query=query).count for kind in ("WorkflowExecutions", "Schedules", "ActivityExecutions")),
+        ]
+
+    assert counts() == [4] * 6
+    choose(plain, "postgres")
+    assert counts() == [1] * 6
+
+    plans = [done(mainstay("query", "--explain", text, "--address", server.address)) for text in (query, "Name = 'ord:*'")]
+    assert ["index on Name" in plan for plan in plans] == [True, False]
