@@ -21,6 +21,7 @@ const SHORTENED_IN_THE_GATE: [&[&str]; 3] = [
         "tests/python/cluster/test_jobs.py",
         "tests/python/cluster/test_moves.py",
         "tests/python/cluster/test_queue_limits.py",
+        "tests/python/cluster/test_streams.py",
     ],
     &[
         "tests/testing/test_page.py",

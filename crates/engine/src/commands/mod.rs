@@ -20,7 +20,7 @@ mod sizes;
 mod timer;
 mod update;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mainstay_api::camel;
 use mainstay_api::log::{self, Reply, TaskToken, WorkflowTaskCompleted, reply};
@@ -107,9 +107,9 @@ pub(crate) struct Completion<'c, 'a> {
     /// The workflow ids of the children that earlier commands started.
     pub(crate) started_children: BTreeSet<String>,
     /// The worker's protocol messages about updates that no command has referred to yet.
-    pub(crate) messages: Vec<Message>,
-    /// The updates that the worker was sent with this task.
-    pub(crate) sent_updates: &'c [update::Request],
+    pub(crate) messages: VecDeque<Message>,
+    /// The updates that the worker was sent with this task, by id.
+    pub(crate) sent_updates: BTreeMap<&'c str, &'c update::Request>,
     /// The bytes of update requests that Accepted events quote. They come from clients, so they do
     /// not count against the limit of the worker's transaction.
     pub(crate) quoted_bytes: usize,
@@ -314,7 +314,7 @@ fn reject(
         identity: request.identity.clone(),
     };
     workflow_task::fail(tx, &mut run, failure);
-    // Signals and updates are refused during the next attempt to close; see `close_attempt`.
+    // Signals are refused during the next attempt to close; see `close_attempt`.
     run.record.close_attempted = has_unseen_events;
 
     if is_fatal {
@@ -423,8 +423,8 @@ fn apply(
         needs_next_task: false,
         eager_activities: Vec::new(),
         started_children: BTreeSet::new(),
-        messages: request.messages.clone(),
-        sent_updates: &command.sent_updates,
+        messages: request.messages.clone().into(),
+        sent_updates: update::by_id(&command.sent_updates),
         quoted_bytes: 0,
         rejected_updates: BTreeSet::new(),
         nexus: &nexus,

@@ -8,6 +8,8 @@
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Updates".)
 
+use std::collections::BTreeMap;
+
 use mainstay_api::record::{UpdateRecord, WorkflowTaskRecord};
 use mainstay_api::temporal::common::v1::Link;
 use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
@@ -101,12 +103,13 @@ pub(super) fn apply_referenced_message(
     }
 
     let messages = &mut completion.messages;
-    let Some(index) = messages.iter().position(|message| message.id == message_id) else {
+    // SDKs refer to their messages in order, so this is usually the first one.
+    let index = messages.iter().position(|message| message.id == message_id);
+    let Some(message) = index.and_then(|index| messages.remove(index)) else {
         return bad(format!(
             "ProtocolMessageCommand referenced absent message ID {message_id}"
         ));
     };
-    let message = messages.remove(index);
     apply_message(completion, &message)
 }
 
@@ -197,10 +200,16 @@ fn check_room_for_update(completion: &Completion<'_, '_>) -> CommandResult<()> {
 
 /// The request of an update, if the worker was sent it as a message with this task.
 fn sent_request<'c>(completion: &Completion<'c, '_>, id: &str) -> Option<&'c Request> {
-    completion
-        .sent_updates
-        .iter()
-        .find(|request| id_of(Some(request)) == id)
+    completion.sent_updates.get(id).copied()
+}
+
+/// Indexes the requests of updates by their ids. Of two with one id, the first counts.
+pub(super) fn by_id(requests: &[Request]) -> BTreeMap<&str, &Request> {
+    let mut by_id = BTreeMap::new();
+    for request in requests {
+        by_id.entry(id_of(Some(request))).or_insert(request);
+    }
+    by_id
 }
 
 /// Decodes the body of a message, and checks its size.

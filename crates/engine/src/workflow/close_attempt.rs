@@ -1,7 +1,7 @@
 //! A run's second attempt to close.
 //!
 //! A worker sent a command that closes the run, but events had arrived that it had not seen, so it gets another workflow task with them.
-//! While it has that task, signals and updates are refused: otherwise new events could keep the run from closing for ever.
+//! While it has that task, signals are refused: otherwise new events could keep the run from closing for ever.
 //!
 //! Temporal remembers the attempt only in memory, beside the waiting updates, and drops that memory whenever it refuses a call about the run.
 //! Refused signals do not count, nor do completions and failures of a task that is no longer current. Clients can see the difference, so the
@@ -78,7 +78,7 @@ impl Call {
     }
 }
 
-/// The refusal of a signal or update during a run's second attempt to close.
+/// The refusal of a signal during a run's second attempt to close, and of an update whose run has made way for another.
 #[must_use]
 pub fn closing() -> Error {
     let message = "workflow operation can not be applied because workflow is closing".into();

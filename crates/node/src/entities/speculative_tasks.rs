@@ -5,7 +5,7 @@
 //! After each applied change of a run with updates, the run is looked at again. So however a change and an update race,
 //! the run ends up with a task that carries the update.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mainstay_api::log::command::Op;
@@ -22,7 +22,7 @@ use mainstay_storage::StorageError;
 use crate::entities::history;
 use crate::node::Node;
 use crate::routing::command_entry;
-use crate::state::updates::Look;
+use crate::state::updates::{Acceptances, Look};
 use crate::unreadable;
 
 /// How long a speculative task waits for a poller.
@@ -146,10 +146,9 @@ pub(crate) fn settle<R: Runtime>(
     let settling = updates.settling(run);
     let shard = node.shard(node.route(entity))?;
     let record = shard.run(entity, run).map_err(unreadable)?;
-    let accepted = accepted_of(node, entity, run, &updates.ids(entity, run))?;
     let look = Look {
         record: record.as_ref(),
-        accepted,
+        acceptances: read_acceptances(node, entity, run, record.as_ref())?,
         now: event_time(node, entity)?,
     };
     // The error that waiting updates get if the run has closed.
@@ -172,24 +171,28 @@ pub(crate) fn settle<R: Runtime>(
     Ok(())
 }
 
-/// Which of these updates the history contains as accepted.
-fn accepted_of<R: Runtime>(
+/// Reads which of a run's undecided updates the history contains as accepted. `record` is the run as it was just read.
+fn read_acceptances<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     run: RunId,
-    ids: &[String],
-) -> Result<BTreeSet<String>, Error> {
+    record: Option<&RunRecord>,
+) -> Result<Acceptances, Error> {
+    let updates = &node.state().updates;
     let shard = node.shard(node.route(entity))?;
-    let mut accepted = BTreeSet::new();
-    for id in ids {
-        let record: Option<UpdateRecord> = shard
-            .record(entity, &mainstay_engine::update_row(run, id))
+    let completed_task = record.map_or(0, |record| record.last_completed_started_event_id);
+
+    let mut by_id = BTreeMap::new();
+    for id in updates.unchecked_ids(entity, run, completed_task) {
+        let row: Option<UpdateRecord> = shard
+            .record(entity, &mainstay_engine::update_row(run, &id))
             .map_err(unreadable)?;
-        if record.is_some_and(|record| record.accepted_event_id != 0) {
-            accepted.insert(id.clone());
-        }
+        by_id.insert(id, row.is_some_and(|row| row.accepted_event_id != 0));
     }
-    Ok(accepted)
+    Ok(Acceptances {
+        completed_task,
+        by_id,
+    })
 }
 
 /// Forgets updates that the history contains as accepted, before a starting task sends the run's updates. The entry
@@ -201,10 +204,14 @@ pub(crate) fn forget_accepted<R: Runtime>(
 ) -> Result<(), Error> {
     let updates = &node.state().updates;
     let _settling = updates.settling(run);
-    let ids = updates.ids(entity, run);
-    if !ids.is_empty() {
-        updates.forget(entity, run, &accepted_of(node, entity, run, &ids)?);
+    if !updates.has_any(entity, run) {
+        return Ok(());
     }
+
+    let shard = node.shard(node.route(entity))?;
+    let record = shard.run(entity, run).map_err(unreadable)?;
+    let acceptances = read_acceptances(node, entity, run, record.as_ref())?;
+    updates.forget(entity, run, &acceptances);
     Ok(())
 }
 

@@ -5,9 +5,10 @@
 //! from the leader's memory before. If the server's wait limit ends, the caller is told the stage that was reached. If
 //! the caller's own time is up, it gets an error.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mainstay_api::RawHistory;
 use mainstay_api::command_gate::CommandKind;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, ForgetRun, TaskToken};
@@ -15,7 +16,7 @@ use mainstay_api::record::{BroughtBack, RunRecord, UpdateRecord};
 use mainstay_api::temporal::common::v1::{Link, WorkflowExecution, link};
 use mainstay_api::temporal::enums::v1::{
     EventType, ResourceExhaustedCause, UpdateWorkflowExecutionLifecycleStage as Stage,
-    WorkflowExecutionStatus as Status,
+    WorkflowExecutionStatus as Status, WorkflowTaskFailedCause as Cause,
 };
 use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::failure::v1::{ApplicationFailureInfo, Failure};
@@ -33,16 +34,23 @@ use prost::Message;
 use crate::entities::history;
 use crate::entities::speculative_tasks::{self, aborted_by_closing};
 use crate::node::Node;
-use crate::routing::{command_gate, propose};
+use crate::routing::{command_gate, limits, propose};
 use crate::service::{Namespace, WaitLimit};
+use crate::state::outcome_batch::BatchKey;
 use crate::state::slots::Place;
 use crate::state::updates::{Fate, Update};
 use crate::unreadable;
 
 /// An update fails at once if the workflow task has failed this often.
 const FAILING_FROM_ATTEMPT: i32 = 3;
+/// To how many further runs one call takes its update. A workflow that continues as new without ever answering would
+/// otherwise be driven from run to run for as long as the caller waits.
+const FURTHER_RUNS_MAX: u32 = 3;
 /// What an update takes beside its request, with its speculative task.
 const OVERHEAD_BYTES: usize = 2 << 10;
+/// The whole refusal of a completion that would close its run although events have arrived meanwhile. SDKs know it by
+/// this text too.
+const UNHANDLED_COMMAND: &str = "UnhandledCommand";
 /// The end of the type URL of a message that rejects an update.
 const REJECTION: &str = "/temporal.api.update.v1.Rejection";
 
@@ -98,23 +106,87 @@ pub(crate) async fn update_workflow<R: Runtime>(
         workflow_id: execution.workflow_id,
     };
     let group = node.route(&entity);
-    let (run, _) = history::read_run(node, group, &entity, &execution.run_id)?;
-
-    // A caller may require that the run belongs to a certain chain.
-    let first = &request.first_execution_run_id;
-    if !first.is_empty()
-        && *first != history::read_details(node, group, &entity, run)?.first_execution_run_id
-    {
-        forget_run(node, &entity, run).await?;
-        return Err(Error::not_found("workflow execution not found"));
-    }
-
-    let awaited = admit_update(node, entity, run, request.request.unwrap_or_default()).await?;
+    let update = request.request.unwrap_or_default();
     let stage = request
         .wait_policy
         .map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
-    let progress = await_update(node, &awaited, stage, deadline, wait_limit.is_callers).await?;
-    Ok(update_response(&namespace, &awaited, progress))
+
+    // A caller that names no run means the current one, also if that changes before the update is accepted.
+    let mut further_runs = if execution.run_id.is_empty() {
+        FURTHER_RUNS_MAX
+    } else {
+        0
+    };
+
+    loop {
+        let (run, _) = history::read_run(node, group, &entity, &execution.run_id)?;
+
+        // A caller may require that the run belongs to a certain chain.
+        let first = &request.first_execution_run_id;
+        if !first.is_empty()
+            && *first != history::read_details(node, group, &entity, run)?.first_execution_run_id
+        {
+            forget_run(node, &entity, run).await?;
+            return Err(Error::not_found("workflow execution not found"));
+        }
+
+        let error = match admit_update(node, entity.clone(), run, update.clone()).await {
+            Ok(awaited) => {
+                match await_update(node, &awaited, stage, deadline, wait_limit.is_callers).await {
+                    Ok(progress) => return Ok(update_response(&namespace, &awaited, progress)),
+                    Err(error) => error,
+                }
+            }
+            Err(error) => error,
+        };
+
+        if further_runs == 0 || !is_for_newer_run(node, &entity, run, &error)? {
+            return Err(error);
+        }
+        sometimes!("update: taken to the next run");
+        further_runs -= 1;
+    }
+}
+
+/// Whether an update that `run` has ended with this error, and never accepted, belongs to the run that is current now.
+fn is_for_newer_run<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    error: &Error,
+) -> Result<bool, Error> {
+    let was_never_admitted = *error == already_completed();
+    let has_successor = *error == mainstay_engine::closing();
+    if !was_never_admitted && !has_successor && *error != aborted_by_closing() {
+        return Ok(false);
+    }
+
+    // A workflow that was deleted has no current run.
+    let group = node.route(entity);
+    let shard = node.shard(group)?;
+    let execution = shard.execution(entity).map_err(unreadable)?;
+    let current = execution.and_then(|execution| execution.current_run_id.parse::<RunId>().ok());
+    let Some(current) = current.filter(|current| *current != run) else {
+        return Ok(false);
+    };
+
+    // The run was replaced between its lookup and the admission.
+    if was_never_admitted {
+        return Ok(true);
+    }
+
+    let chain_of = |run| {
+        history::read_details(node, group, entity, run)
+            .map(|details| details.first_execution_run_id)
+    };
+    let record = shard.run(entity, run).map_err(unreadable)?;
+    Ok(match record.map(|record| record.status()) {
+        Some(Status::ContinuedAsNew) => has_successor,
+        // Only a reset terminates a run and goes on in the same chain.
+        Some(Status::Terminated) => chain_of(run)? == chain_of(current)?,
+        // An update would end the backoff of a retry or a cron run at once. So that is left to the SDK's slower retry.
+        _ => false,
+    })
 }
 
 /// Answers PollWorkflowExecutionUpdate: waits for a stage of an update that was sent earlier.
@@ -217,7 +289,7 @@ pub(crate) async fn admit_update<R: Runtime>(
 
     let takes_updates = {
         let record = history::read_record(node, node.route(&entity), &entity, run)?;
-        check_open(&record).is_ok()
+        check_open(node, &entity, run, &record).is_ok()
     };
     if takes_updates {
         // There were too many updates. The other updates keep their task: otherwise a client that tries again and
@@ -269,19 +341,23 @@ fn find_or_admit<R: Runtime>(
     let update = {
         // The lock makes the search and the admission one step. It ends with this block, since `settle` takes it again.
         let _settling = updates.settling(run);
+
+        // The run is read before the update's row. So if it has closed, a missing row means that it never accepted
+        // the update, which the next run may then take.
+        let group = node.route(entity);
+        let record = history::read_record(node, group, entity, run)?;
         let id = request.meta.as_ref().map_or("", |meta| &meta.update_id);
         if let Some(earlier) = follow_update(node, entity.clone(), run, id)? {
             sometimes!("update: repeated request joins the first");
             return Ok(earlier);
         }
 
-        let group = node.route(entity);
-        let record = history::read_record(node, group, entity, run)?;
-        check_open(&record)?;
+        check_open(node, entity, run, &record)?;
         // An update is new work, so it is refused where a command would be, as while the disk is full.
         command_gate::admit_kind(node, CommandKind::Work, || group)?;
         let update = counted(node, &entity.namespace_id, request)?;
-        updates.admit(group, entity, run, &record, update)?
+        let limits = limits::of_namespace(node, &entity.namespace_id, node.level().now());
+        updates.admit(group, entity, run, &record, update, &limits.run)?
     };
 
     // Settling offers a speculative workflow task if the run has no task to carry the update.
@@ -478,26 +554,17 @@ fn outcome<R: Runtime>(
     awaited: &AwaitedUpdate,
     row: &UpdateRecord,
 ) -> Result<Option<Outcome>, Error> {
-    let mut encoded = None;
-    // The visitor takes the event from the first batch, and returns false to end the scan.
-    let take_event = &mut |(first, batch): (i64, mainstay_api::RawHistory)| {
-        let position = usize::try_from(row.completed_event_id - first).unwrap_or(usize::MAX);
-        encoded = batch.events.into_iter().nth(position);
-        false
+    let first = row.completed_batch_event_id;
+    let key = BatchKey {
+        entity: awaited.entity.clone(),
+        run: awaited.run,
+        first_event_id: first,
     };
-    let shard = node.shard(node.route(&awaited.entity))?;
-    let batch = row.completed_batch_event_id;
-    shard
-        .history(
-            &awaited.entity,
-            awaited.run,
-            batch,
-            batch + 1,
-            false,
-            take_event,
-        )
-        .map_err(unreadable)?;
+    let outcomes = &node.state().updates.outcomes;
+    let batch = outcomes.get_or_read(key, || read_batch(node, awaited, first))?;
 
+    let position = usize::try_from(row.completed_event_id - first).unwrap_or(usize::MAX);
+    let encoded = batch.events.get(position).cloned();
     let event = encoded.and_then(|encoded| HistoryEvent::decode(encoded).ok());
     match event.and_then(|event| event.attributes) {
         Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed)) => {
@@ -507,6 +574,32 @@ fn outcome<R: Runtime>(
             "the event of an update is not where its row says".into(),
         )),
     }
+}
+
+/// Reads the batch of an update's run that begins with this event. It is empty if there is none.
+fn read_batch<R: Runtime>(
+    node: &Node<R>,
+    awaited: &AwaitedUpdate,
+    first_event_id: i64,
+) -> Result<RawHistory, Error> {
+    let mut batch = RawHistory::default();
+    // The visitor takes the first batch, and returns false to end the scan.
+    let take_batch = &mut |(_, events): (i64, RawHistory)| {
+        batch = events;
+        false
+    };
+
+    node.shard(node.route(&awaited.entity))?
+        .history(
+            &awaited.entity,
+            awaited.run,
+            first_event_id,
+            first_event_id + 1,
+            false,
+            take_batch,
+        )
+        .map_err(unreadable)?;
+    Ok(batch)
 }
 
 pub(crate) fn update_response(
@@ -532,7 +625,7 @@ pub(crate) struct Answers {
     /// The start time of the task, which identifies the updates that were sent with it.
     started_ns: i64,
     /// The rejected updates, by id.
-    rejections: Vec<(String, Failure)>,
+    rejections: BTreeMap<String, Failure>,
     /// Updates that the worker accepted or completed.
     others: BTreeSet<String>,
     /// Whether the worker forces a new task and goes on working, so that it may still answer the remaining updates.
@@ -549,12 +642,12 @@ impl Answers {
         token: &TaskToken,
         request: &api::RespondWorkflowTaskCompletedRequest,
     ) -> Self {
-        let mut rejections = Vec::new();
+        let mut rejections = BTreeMap::new();
         let mut others = BTreeSet::new();
         for message in &request.messages {
             let update_id = message.protocol_instance_id.clone();
             if let Some(failure) = rejection_in(message) {
-                rejections.push((update_id, failure));
+                rejections.entry(update_id).or_insert(failure);
             } else {
                 others.insert(update_id);
             }
@@ -572,11 +665,7 @@ impl Answers {
 
     /// The failure with which the worker has rejected an update, if it has.
     fn rejection_of(&self, id: &str) -> Option<Failure> {
-        let (_, failure) = self
-            .rejections
-            .iter()
-            .find(|(rejected, _)| rejected == id)?;
-        Some(failure.clone())
+        self.rejections.get(id).cloned()
     }
 
     /// The fate of an update after the completion was applied. None if the update goes on waiting.
@@ -595,7 +684,7 @@ impl Answers {
     }
 
     /// The fate of an update after the completion has closed the run. A rejection still counts, but an acceptance came too late to be
-    /// written. None if the worker has not answered it.
+    /// written. Its handler has run all the same, so the caller is not sent to the next run. None if the worker has not answered it.
     fn fate_after_close(&self, id: &str) -> Option<Fate> {
         if let Some(failure) = self.rejection_of(id) {
             return Some(Fate::Rejected(failure));
@@ -631,7 +720,7 @@ pub(crate) fn end_updates<R: Runtime>(
     let is_open = record.as_ref().is_some_and(|record| record.close_ns == 0);
 
     // A refusal that changed nothing leaves the task with its worker, and so its updates. A completion with a bad
-    // command ends them.
+    // command takes them back.
     let is_task_still_running = |record: &RunRecord| {
         let pending = record
             .workflow_task
@@ -653,60 +742,100 @@ pub(crate) fn end_updates<R: Runtime>(
         });
     }
 
-    // `settle` drops the accepted updates from memory, so only the others are left to decide. Their fate is a rejection
-    // or an abort, or `None` if they go on waiting for the next task.
+    // `settle` drops the accepted updates from memory, so only the others are left to decide.
     speculative_tasks::settle(node, entity, run)?;
-    let fate = |id: &str, must_be_resent: bool| match refused {
-        Some(error) => fate_after_refusal(error, is_open),
-        None => answers.fate_after_completion(id, is_open, must_be_resent),
-    };
-    updates.end_sent(entity, run, answers.started_ns, fate);
+    match refused {
+        None => updates.end_sent(entity, run, answers.started_ns, |id, must_be_resent| {
+            answers.fate_after_completion(id, is_open, must_be_resent)
+        }),
+        Some(error) if is_open && may_be_caused_by_update(error) => {
+            let is_answer_bad = record.is_some_and(|record| {
+                record.last_task_failure() == Cause::BadUpdateWorkflowExecutionMessage
+            });
+            let text = "Unable to perform workflow execution update due to unexpected workflow task failure.";
+            let abort = Error::WorkflowNotReady(text.into());
+            updates.suspect_sent(entity, run, answers.started_ns, is_answer_bad, &abort);
+        }
+        // Nothing was accepted, so the next task carries the updates again.
+        Some(_) => updates.end_sent(entity, run, answers.started_ns, |_, _| None),
+    }
     node.state().watchers.wake(entity.clone(), run);
     Ok(())
 }
 
-/// The fate of the updates of a task whose completion was refused. None if they go on waiting.
-fn fate_after_refusal(error: &Error, is_run_open: bool) -> Option<Fate> {
-    match error {
-        // The task was over before its worker answered. That need not be the worker's fault, so the next task carries
-        // the updates again.
-        _ if mainstay_engine::is_task_gone(error) => {
+/// Whether an update may be the reason why a completion was refused, so that the next task with it would fail too.
+fn may_be_caused_by_update(refusal: &Error) -> bool {
+    match refusal {
+        // The task was over before its worker answered. That need not be the worker's fault.
+        _ if mainstay_engine::is_task_gone(refusal) => {
             sometimes!("update: carried again by the next workflow task");
-            None
+            false
+        }
+        // An event has overtaken the worker's attempt to close the run. No signal can do that to the next attempt.
+        Error::InvalidArgument(text) if text == UNHANDLED_COMMAND => {
+            sometimes!("update: carried into the second attempt to close");
+            false
         }
         // No task has failed: the worker sends its answer again, or the task times out.
-        Error::Discarded | Error::DiscardPending | Error::ResourceExhausted { .. } => None,
+        Error::Discarded | Error::DiscardPending | Error::ResourceExhausted { .. } => false,
         // The next leader may even have applied it.
         Error::Moved | Error::Unavailable(_) | Error::DeadlineExceeded(_) | Error::Aborted(_) => {
-            None
+            false
         }
-        _ => {
-            let text = "Unable to perform workflow execution update due to unexpected workflow task failure.";
-            is_run_open.then(|| Fate::Aborted(Error::WorkflowNotReady(text.into())))
-        }
+        _ => true,
     }
 }
 
-/// Fails unless the run takes new updates: it must be running, not about to close, and its workflow task must not keep failing.
-fn check_open(record: &RunRecord) -> Result<(), Error> {
+/// The refusal of an update for a run that has closed.
+pub(crate) fn already_completed() -> Error {
+    Error::not_found("workflow execution already completed")
+}
+
+/// Fails unless the run takes new updates: it must be running, and its workflow task must not keep failing.
+///
+/// Temporal also refuses updates during a run's second attempt to close. But they cannot disturb it, since they write no
+/// event, and its worker may replay the history for longer than SDKs retry.
+fn check_open<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    record: &RunRecord,
+) -> Result<(), Error> {
     match record.status() {
         Status::Running => {}
         Status::Paused => return Err(Error::FailedPrecondition("Workflow is paused.".into())),
-        _ => return Err(Error::not_found("workflow execution already completed")),
+        _ => return Err(already_completed()),
     }
     let Some(task) = &record.workflow_task else {
         return Ok(());
     };
 
-    if record.close_attempted && task.started_event_id != 0 {
-        return Err(mainstay_engine::closing());
-    }
-    if task.attempt >= FAILING_FROM_ATTEMPT {
+    if task.attempt >= FAILING_FROM_ATTEMPT && !has_timed_out(node, entity, run, record)? {
         let text =
             "Unable to perform workflow execution update due to Workflow Task in failed state.";
         return Err(Error::WorkflowNotReady(text.into()));
     }
     Ok(())
+}
+
+/// Whether the attempts of a run's workflow task began with a timeout, and not with a failure. That is how lost workers
+/// and failovers look, which are no reason to give an update's caller a final error.
+fn has_timed_out<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    record: &RunRecord,
+) -> Result<bool, Error> {
+    if record.last_task_failure() != Cause::Unspecified {
+        return Ok(false);
+    }
+
+    // A timeout is stored as a failure without a cause, and some SDKs give their failures none either.
+    let last_event = node
+        .shard(node.route(entity))?
+        .event(entity, run, record.next_event_id - 1)
+        .map_err(unreadable)?;
+    Ok(last_event.is_none_or(|event| event.event_type() != EventType::WorkflowTaskFailed))
 }
 
 /// The start time of the task whose history has shown a worker the updates that a reset brought back. It is 0 if the next task will,

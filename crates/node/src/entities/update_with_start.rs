@@ -244,7 +244,14 @@ async fn update_existing<R: Runtime>(
 ) -> Result<(AwaitedUpdate, api::StartWorkflowExecutionResponse), MultiError> {
     let awaited = update::admit_update(node, entity.clone(), run, request)
         .await
-        .map_err(MultiError::Update)?;
+        .map_err(|error| {
+            // The run was open a moment ago. It has closed before it accepted the update, so a second try is due.
+            if error == update::already_completed() {
+                MultiError::Update(aborted_by_closing())
+            } else {
+                MultiError::Update(error)
+            }
+        })?;
     let record =
         history::read_record(node, node.route(entity), entity, run).map_err(MultiError::Whole)?;
     Ok((awaited, existing(namespace, entity, run, record.status)))
@@ -307,7 +314,7 @@ async fn start_with<R: Runtime>(
         };
         return Err(if run_of_start().map_err(MultiError::Whole)? == Some(run) {
             // A retry would find the same run again.
-            MultiError::Update(Error::not_found("workflow execution already completed"))
+            MultiError::Update(update::already_completed())
         } else {
             MultiError::Start(Error::Unavailable(
                 "Workflow was not started: StartDeduped".into(),

@@ -26,6 +26,7 @@ pub(crate) mod leaving_workers;
 pub(crate) mod log_retention;
 pub(crate) mod matching;
 pub(crate) mod nexus;
+pub(crate) mod outcome_batch;
 pub(crate) mod queries;
 pub(crate) mod queue_configs;
 pub(crate) mod remote_checkpoints;

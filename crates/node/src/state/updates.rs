@@ -6,6 +6,10 @@
 //! the next task carries the update again. This module only keeps track; `entities::speculative_tasks` decides which
 //! task a run needs.
 //!
+//! An update can itself be the reason why tasks fail, so two rules keep it from being carried for ever. The updates of a
+//! task with a bad command are *suspects*: they are sent one at a time, and one that fails a task alone is aborted. And
+//! an update whose callers have all gone is dropped after a few tasks.
+//!
 //! An update that a reset brought back is here only while a caller waits for it. The history brings it to its worker,
 //! so it needs neither a message nor a task.
 
@@ -20,7 +24,8 @@ use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::protocol::v1::Message;
 use mainstay_api::temporal::protocol::v1::message::SequencingId;
 use mainstay_api::temporal::update::v1::Request;
-use mainstay_base::{RunId, limits, sometimes};
+use mainstay_base::limits::{self, RunLimits};
+use mainstay_base::{RunId, sometimes};
 use mainstay_engine::{EntityKey, Error, speculative};
 use mainstay_runtime::Reservation;
 use prost::Message as _;
@@ -28,6 +33,11 @@ use tokio::sync::Notify;
 
 use crate::lock;
 use crate::state::history_end::HistoryEnd;
+use crate::state::outcome_batch::LastOutcomeBatch;
+
+/// How many tasks in a row carry an update for which no caller waits. It is more than one, since an SDK has no call
+/// open for a moment whenever it renews its long poll.
+const TASKS_WITHOUT_CALLER_MAX: u32 = 3;
 
 /// How an update ended without an event.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,6 +52,8 @@ pub(crate) enum Fate {
 pub(crate) struct Update {
     pub(crate) id: String,
     pub(crate) request: Request,
+    /// The encoded size of the request.
+    bytes: usize,
     fate: Mutex<Option<Fate>>,
     /// Counts the request against the node's memory for as long as the update exists.
     _memory: Option<Reservation>,
@@ -56,6 +68,7 @@ impl Update {
             .unwrap_or_default();
         Arc::new(Self {
             id,
+            bytes: request.encoded_len(),
             request,
             fate: Mutex::default(),
             _memory: memory,
@@ -96,6 +109,12 @@ struct QueuedUpdate {
     in_history: bool,
     /// Only a workflow task with this much history may carry it.
     required_history: HistoryEnd,
+    /// Whether a task that carried it has ended with a bad command.
+    is_suspect: bool,
+    /// How many tasks in a row have started while no caller waited for it.
+    tasks_without_caller: u32,
+    /// The last completed task after which its row was read, and showed no acceptance. See [`Acceptances`].
+    unaccepted_after: Option<i64>,
 }
 
 impl QueuedUpdate {
@@ -106,7 +125,15 @@ impl QueuedUpdate {
             again: false,
             in_history: false,
             required_history,
+            is_suspect: false,
+            tasks_without_caller: 0,
+            unaccepted_after: None,
         }
+    }
+
+    /// Whether a call waits for it. Each waiting caller holds a reference.
+    fn has_caller(&self) -> bool {
+        Arc::strong_count(&self.update) > 1
     }
 }
 
@@ -126,6 +153,46 @@ impl OfRun {
     /// Whether a worker can get one of the updates only by a message.
     fn needs_task(&self) -> bool {
         self.waiting.iter().any(|waiting| !waiting.in_history)
+    }
+
+    /// Forgets the updates that were accepted, and notes which rows need not be read again.
+    fn forget(&mut self, acceptances: &Acceptances) {
+        if acceptances.by_id.is_empty() {
+            return;
+        }
+
+        self.waiting
+            .retain_mut(|waiting| match acceptances.by_id.get(&waiting.update.id) {
+                Some(true) => false,
+                Some(false) => {
+                    waiting.unaccepted_after = Some(acceptances.completed_task);
+                    true
+                }
+                None => true,
+            });
+    }
+
+    /// Counts the task that starts at `started_ns` against the updates without a caller, and drops those that have had
+    /// their tasks. Otherwise an update whose handler crashes the worker would block its workflow long after its caller
+    /// gave up. Nothing was promised of it.
+    fn drop_unattended(&mut self, started_ns: i64, prolonged: &BTreeSet<String>) {
+        self.waiting.retain_mut(|waiting| {
+            let is_sent_anew = waiting.sent_ns < started_ns
+                && !waiting.in_history
+                && !prolonged.contains(&waiting.update.id);
+            if !is_sent_anew {
+                return true;
+            }
+            if waiting.has_caller() {
+                waiting.tasks_without_caller = 0;
+                return true;
+            }
+
+            waiting.tasks_without_caller += 1;
+            let is_dropped = waiting.tasks_without_caller > TASKS_WITHOUT_CALLER_MAX;
+            sometimes!(is_dropped, "update: dropped after tasks without a caller");
+            !is_dropped
+        });
     }
 }
 
@@ -156,6 +223,8 @@ pub(crate) struct Updates {
     settling: [Mutex<()>; 32],
     /// Notified when [`Updates::take_touched`] has another run.
     pub(crate) changed: Notify,
+    /// The events from which callers have last read their outcomes.
+    pub(crate) outcomes: LastOutcomeBatch,
 }
 
 /// What must be done after [`Updates::settle`].
@@ -172,9 +241,18 @@ pub(crate) struct Consequence {
 /// The state of a run, as it was just read.
 pub(crate) struct Look<'a> {
     pub(crate) record: Option<&'a RunRecord>,
-    /// Ids of updates that the history contains as accepted.
-    pub(crate) accepted: BTreeSet<String>,
+    pub(crate) acceptances: Acceptances,
     pub(crate) now: mainstay_base::Timestamp,
+}
+
+/// What the rows of some undecided updates say. Only the completion of a workflow task accepts updates, so each row is
+/// read once for each completed task, and not again with every further update and signal.
+#[derive(Default)]
+pub(crate) struct Acceptances {
+    /// The Started event of the run's last completed task. It must be read before the rows.
+    pub(crate) completed_task: i64,
+    /// Whether the history contains an update as accepted, by its id.
+    pub(crate) by_id: BTreeMap<String, bool>,
 }
 
 impl Updates {
@@ -196,19 +274,34 @@ impl Updates {
             .cloned()
     }
 
-    /// Ids of a run's undecided updates.
-    pub(crate) fn ids(&self, entity: &EntityKey, run: RunId) -> Vec<String> {
+    /// Whether a run has undecided updates.
+    pub(crate) fn has_any(&self, entity: &EntityKey, run: RunId) -> bool {
         let tracked = lock(&self.tracked);
+        if tracked.runs.is_empty() {
+            return false;
+        }
         let of_run = tracked.runs.get(&(entity.clone(), run));
+        of_run.is_some_and(|of_run| !of_run.waiting.is_empty())
+    }
+
+    /// Ids of a run's undecided updates whose rows were not read since this task was completed. See [`Acceptances`].
+    pub(crate) fn unchecked_ids(
+        &self,
+        entity: &EntityKey,
+        run: RunId,
+        completed_task: i64,
+    ) -> Vec<String> {
+        let tracked = lock(&self.tracked);
+        let Some(of_run) = tracked.runs.get(&(entity.clone(), run)) else {
+            return Vec::new();
+        };
+
         of_run
-            .map(|of_run| {
-                of_run
-                    .waiting
-                    .iter()
-                    .map(|waiting| waiting.update.id.clone())
-                    .collect()
-            })
-            .unwrap_or_default()
+            .waiting
+            .iter()
+            .filter(|waiting| waiting.unaccepted_after != Some(completed_task))
+            .map(|waiting| waiting.update.id.clone())
+            .collect()
     }
 
     /// Admits an update to an open run, if the limits allow it: it waits in memory for a workflow task that has all of
@@ -220,6 +313,7 @@ impl Updates {
         run: RunId,
         record: &RunRecord,
         update: Arc<Update>,
+        limits: &RunLimits,
     ) -> Result<Arc<Update>, Error> {
         let mut tracked = lock(&self.tracked);
         let key = (entity.clone(), run);
@@ -235,7 +329,7 @@ impl Updates {
         {
             return Ok(Arc::clone(&earlier.update));
         }
-        check_limits(record, waiting, &update)?;
+        check_limits(record, waiting, &update, limits)?;
 
         let of_run = tracked.runs.entry(key).or_default();
         of_run.group = group;
@@ -250,10 +344,8 @@ impl Updates {
     pub(crate) fn evict_abandoned(&self, namespace_id: Option<&str>) {
         let UpdateIndex { runs, touched, .. } = &mut *lock(&self.tracked);
         let is_abandoned = |waiting: &mut QueuedUpdate| {
-            // Each waiting caller holds a reference. `sent_ns` is 0 while no worker has the update. One that a reset
-            // has reapplied is in the history, and stays.
-            let has_no_caller = Arc::strong_count(&waiting.update) == 1;
-            waiting.sent_ns == 0 && !waiting.in_history && has_no_caller
+            // `sent_ns` is 0 while no worker has the update. One that a reset has reapplied is in the history, and stays.
+            waiting.sent_ns == 0 && !waiting.in_history && !waiting.has_caller()
         };
 
         for (key, of_run) in runs {
@@ -288,11 +380,9 @@ impl Updates {
         let of_run = tracked.runs.entry((entity.clone(), run)).or_default();
         of_run.group = group;
         of_run.waiting.push(QueuedUpdate {
-            update,
             sent_ns,
-            again: false,
             in_history: true,
-            required_history: HistoryEnd::EMPTY,
+            ..QueuedUpdate::admitted(update, HistoryEnd::EMPTY)
         });
         drop(tracked);
 
@@ -335,6 +425,8 @@ impl Updates {
 
     /// Aborts the updates of a group that this node no longer leads. Returns their runs, with the ids of their speculative tasks.
     pub(crate) fn abandon(&self, group: u32) -> Vec<(EntityKey, RunId, Option<u64>)> {
+        self.outcomes.clear();
+
         let mut tracked = lock(&self.tracked);
         let lost_runs = tracked
             .runs
@@ -381,7 +473,8 @@ impl Updates {
     }
 
     /// The messages for a workflow task that starts now: the run's undecided updates for which the task has enough
-    /// history. They count as sent from here on, and `started_ns` identifies the task that has them.
+    /// history, or only the oldest suspect if there is one. They count as sent from here on, and `started_ns`
+    /// identifies the task that has them.
     ///
     /// `prolonged` has the updates that the worker still has from the task before. They get no second message.
     pub(crate) fn send(
@@ -401,8 +494,11 @@ impl Updates {
             return Vec::new();
         };
 
+        of_run.drop_unattended(started_ns, prolonged);
+        let suspect = of_run.waiting.iter().position(|waiting| waiting.is_suspect);
+
         let mut messages = Vec::new();
-        for waiting in &mut of_run.waiting {
+        for (position, waiting) in of_run.waiting.iter_mut().enumerate() {
             if history < waiting.required_history {
                 sometimes!("update: left out of a task that lacks earlier events");
                 continue;
@@ -413,10 +509,17 @@ impl Updates {
                 continue;
             }
 
+            // An update that a reset has reapplied reaches the worker through the history.
+            let needs_message = !waiting.in_history && !prolonged.contains(&waiting.update.id);
+            // A suspect travels alone, so that a failure of its task is blamed on no other update.
+            let is_behind_suspect = suspect.is_some_and(|suspect| suspect != position);
+            if needs_message && is_behind_suspect && waiting.sent_ns != started_ns {
+                continue;
+            }
+
             waiting.sent_ns = started_ns;
             waiting.again = false;
-            // An update that a reset has reapplied reaches the worker through the history.
-            if !waiting.in_history && !prolonged.contains(&waiting.update.id) {
+            if needs_message {
                 messages.push(waiting.update.message(started_event_id - 1));
             }
         }
@@ -424,12 +527,10 @@ impl Updates {
     }
 
     /// Forgets updates that the history contains as accepted.
-    pub(crate) fn forget(&self, entity: &EntityKey, run: RunId, accepted: &BTreeSet<String>) {
+    pub(crate) fn forget(&self, entity: &EntityKey, run: RunId, acceptances: &Acceptances) {
         let mut tracked = lock(&self.tracked);
         if let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) {
-            of_run
-                .waiting
-                .retain(|waiting| !accepted.contains(&waiting.update.id));
+            of_run.forget(acceptances);
         }
     }
 
@@ -495,6 +596,44 @@ impl Updates {
             };
             waiting.update.end(fate);
             false
+        });
+    }
+
+    /// Decides the updates of the workflow task that started at `started_ns`, and whose completion had a bad command.
+    /// They become suspects, and wait for further tasks.
+    ///
+    /// An update that was alone in the task ends with `abort` if it was a suspect already, or if the bad command was
+    /// the worker's answer to an update (`is_answer_bad`).
+    pub(crate) fn suspect_sent(
+        &self,
+        entity: &EntityKey,
+        run: RunId,
+        started_ns: i64,
+        is_answer_bad: bool,
+        abort: &Error,
+    ) {
+        let mut tracked = lock(&self.tracked);
+        let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) else {
+            return;
+        };
+        let was_sent = |waiting: &QueuedUpdate| waiting.sent_ns == started_ns;
+        let sent = of_run.waiting.iter().filter(|waiting| was_sent(waiting));
+        let was_alone = sent.count() == 1;
+
+        of_run.waiting.retain_mut(|waiting| {
+            if !was_sent(waiting) {
+                return true;
+            }
+            if was_alone && (waiting.is_suspect || is_answer_bad) {
+                waiting.update.end(Fate::Aborted(abort.clone()));
+                return false;
+            }
+
+            // The history brings an update that a reset has reapplied to every task, so it cannot be sent alone.
+            waiting.is_suspect = !waiting.in_history;
+            waiting.sent_ns = 0;
+            waiting.again = false;
+            true
         });
     }
 
@@ -688,9 +827,7 @@ impl Updates {
         let is_completing = of_run.completions_in_flight > 0;
 
         // An accepted update has a row, and needs no tracking here.
-        of_run
-            .waiting
-            .retain(|waiting| !look.accepted.contains(&waiting.update.id));
+        of_run.forget(&look.acceptances);
 
         // The completion that has closed the run may have rejected some updates. The run is looked at again after it.
         if open_run.is_none() && !is_completing {
@@ -787,6 +924,7 @@ fn check_limits(
     record: &RunRecord,
     waiting: &[QueuedUpdate],
     update: &Update,
+    limits: &RunLimits,
 ) -> Result<(), Error> {
     let accepted = usize::try_from(record.open_update_count).unwrap_or(0);
     let limited = |message: String| Error::ResourceExhausted {
@@ -794,30 +932,34 @@ fn check_limits(
         message,
     };
 
-    let max = limits::UPDATES_IN_FLIGHT_MAX;
+    let max = limits.updates_in_flight as usize;
     if waiting.len() + accepted >= max {
         let text =
             format!("limit on number of concurrent in-flight updates has been reached ({max})");
         return Err(limited(text));
     }
 
-    let bytes: usize = waiting
-        .iter()
-        .map(|waiting| waiting.update.request.encoded_len())
-        .sum();
+    let bytes: usize = waiting.iter().map(|waiting| waiting.update.bytes).sum();
     let max = limits::UPDATES_IN_FLIGHT_BYTES_MAX;
-    if bytes + update.request.encoded_len() > max {
+    if bytes + update.bytes > max {
         return Err(limited(format!(
             "limit on total payload size of in-flight updates has been reached ({max})"
         )));
     }
 
-    let max = limits::UPDATES_MAX;
+    let max = limits.updates as usize;
     if waiting.len() + usize::try_from(record.update_count).unwrap_or(0) >= max {
         let advice = "Make sure any duplicate updates share an Update ID so the server can deduplicate them, and \
                       consider rejecting updates that you aren't going to process";
         let text = format!("limit on number of total updates has been reached ({max}). {advice}");
-        return Err(Error::FailedPrecondition(text));
+
+        // A worker may yet reject a waiting update or continue as new, and then a retry succeeds.
+        let may_get_room = !waiting.is_empty() || record.workflow_task.is_some();
+        return Err(if may_get_room {
+            limited(text)
+        } else {
+            Error::FailedPrecondition(text)
+        });
     }
     Ok(())
 }
@@ -842,6 +984,87 @@ mod tests {
         )
     }
 
+    fn undecided(updates: &Updates, entity: &EntityKey, run: RunId) -> Vec<String> {
+        updates.unchecked_ids(entity, run, -1)
+    }
+
+    fn admit(
+        updates: &Updates,
+        entity: &EntityKey,
+        run: RunId,
+        update: &Arc<Update>,
+    ) -> Arc<Update> {
+        let (record, limits) = (RunRecord::default(), RunLimits::default());
+        updates
+            .admit(1, entity, run, &record, Arc::clone(update), &limits)
+            .expect("is within the limits")
+    }
+
+    /// Starts a task, and returns the ids of the updates that it carries.
+    fn carried(updates: &Updates, entity: &EntityKey, run: RunId, started_ns: i64) -> Vec<String> {
+        let none = BTreeSet::new();
+        updates
+            .send(entity, run, started_ns, 3, HistoryEnd::EMPTY, &none)
+            .into_iter()
+            .map(|message| message.protocol_instance_id)
+            .collect()
+    }
+
+    fn acceptance(id: &str, is_accepted: bool) -> Acceptances {
+        Acceptances {
+            completed_task: 3,
+            by_id: [(id.to_string(), is_accepted)].into(),
+        }
+    }
+
+    #[test]
+    fn only_the_suspect_that_fails_a_task_alone_is_aborted() {
+        let (updates, entity, run) = one_run();
+        let callers = ["before", "poison", "after"].map(update);
+        for caller in &callers {
+            admit(&updates, &entity, run, caller);
+        }
+        let abort = Error::WorkflowNotReady("failed".into());
+
+        assert_eq!(carried(&updates, &entity, run, 1).len(), 3);
+        updates.suspect_sent(&entity, run, 1, false, &abort);
+        assert_eq!(carried(&updates, &entity, run, 2), ["before"]);
+        assert!(updates.wait_since(&entity, run, 2), "the others need tasks");
+        updates.forget(&entity, run, &acceptance("before", true));
+        assert_eq!(carried(&updates, &entity, run, 3), ["poison"]);
+        updates.suspect_sent(&entity, run, 3, false, &abort);
+        assert_eq!(carried(&updates, &entity, run, 4), ["after"]);
+
+        let fates = callers.map(|caller| caller.fate());
+        assert_eq!(fates, [None, Some(Fate::Aborted(abort)), None]);
+    }
+
+    #[test]
+    fn an_update_without_a_caller_is_dropped_after_three_tasks() {
+        let (updates, entity, run) = one_run();
+        let _caller = admit(&updates, &entity, run, &update("awaited"));
+        admit(&updates, &entity, run, &update("left"));
+
+        for started_ns in 1..=3 {
+            assert_eq!(
+                carried(&updates, &entity, run, started_ns),
+                ["awaited", "left"]
+            );
+        }
+        assert_eq!(carried(&updates, &entity, run, 4), ["awaited"]);
+    }
+
+    #[test]
+    fn the_row_of_an_update_is_read_once_for_each_completed_task() {
+        let (updates, entity, run) = one_run();
+        admit(&updates, &entity, run, &update("u"));
+        updates.forget(&entity, run, &acceptance("u", false));
+        admit(&updates, &entity, run, &update("v"));
+
+        assert_eq!(updates.unchecked_ids(&entity, run, 3), ["v"]);
+        assert_eq!(updates.unchecked_ids(&entity, run, 7), ["u", "v"]);
+    }
+
     #[test]
     fn an_update_that_comes_with_two_tries_of_one_start_is_sent_once() {
         let (updates, run) = (Updates::default(), RunId::from_bytes([1; 16]));
@@ -854,9 +1077,9 @@ mod tests {
         updates.expect_start(&entity, "r", Arc::clone(&again));
         updates.expect_start(&entity, "r", Arc::clone(&other));
         updates.started(1, &entity, run, "another start");
-        assert!(updates.ids(&entity, run).is_empty());
+        assert!(!updates.has_any(&entity, run));
         updates.started(1, &entity, run, "r");
-        assert_eq!(updates.ids(&entity, run), ["u", "v"]);
+        assert_eq!(undecided(&updates, &entity, run), ["u", "v"]);
         assert!(
             !updates.forget_start(&first) && !updates.forget_start(&other),
             "they wait for a worker"
@@ -888,9 +1111,7 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let none = BTreeSet::new();
-        updates
-            .admit(1, &entity, run, &RunRecord::default(), update("u"))
-            .expect("is within the limits");
+        admit(&updates, &entity, run, &update("u"));
         assert!(
             updates.wait_since(&entity, run, 5),
             "the next task must carry it"
@@ -915,9 +1136,9 @@ mod tests {
             "its worker still has it"
         );
 
-        updates.forget(&entity, run, &prolonged);
+        updates.forget(&entity, run, &acceptance("u", true));
         assert!(
-            updates.ids(&entity, run).is_empty()
+            !updates.has_any(&entity, run)
                 && updates
                     .send(&entity, run, 8, 11, HistoryEnd::EMPTY, &none)
                     .is_empty()
@@ -939,18 +1160,16 @@ mod tests {
         updates.expect_start(&entity, "r", Arc::clone(&first));
         updates.started(1, &entity, run, "r");
 
-        let admitted = updates.admit(1, &entity, run, &RunRecord::default(), update("u"));
+        let admitted = admit(&updates, &entity, run, &update("u"));
 
-        assert!(admitted.is_ok_and(|admitted| Arc::ptr_eq(&admitted, &first)));
-        assert_eq!(updates.ids(&entity, run), ["u"]);
+        assert!(Arc::ptr_eq(&admitted, &first));
+        assert_eq!(undecided(&updates, &entity, run), ["u"]);
     }
 
     #[test]
     fn send_for_an_older_task_takes_no_update_from_a_newer_one() {
         let (updates, entity, run) = one_run();
-        updates
-            .admit(1, &entity, run, &RunRecord::default(), update("u"))
-            .expect("is within the limits");
+        admit(&updates, &entity, run, &update("u"));
         let none = BTreeSet::new();
 
         assert_eq!(
@@ -971,14 +1190,12 @@ mod tests {
         let (updates, entity, run) = one_run();
         let (rejected, ignored) = (update("rejected"), update("ignored"));
         for update in [&rejected, &ignored] {
-            updates
-                .admit(1, &entity, run, &RunRecord::default(), Arc::clone(update))
-                .expect("is within the limits");
+            admit(&updates, &entity, run, update);
         }
         updates.send(&entity, run, 5, 3, HistoryEnd::EMPTY, &BTreeSet::new());
         let closed = Look {
             record: None,
-            accepted: BTreeSet::new(),
+            acceptances: Acceptances::default(),
             now: mainstay_base::Timestamp::default(),
         };
         let abort = Error::not_found("closed");
@@ -1018,6 +1235,7 @@ mod tests {
                 run,
                 &RunRecord::default(),
                 Arc::clone(&lost),
+                &RunLimits::default(),
             )
             .expect("is within the limits");
         updates
@@ -1027,6 +1245,7 @@ mod tests {
                 run,
                 &RunRecord::default(),
                 Arc::clone(&kept),
+                &RunLimits::default(),
             )
             .expect("is within the limits");
         assert_eq!(updates.abandon(1), [(entity("a"), run, None)]);

@@ -216,6 +216,11 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         &mut Prng::new(u128::from(seed) << 64 | 20),
         span,
     );
+    add_stream(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 57),
+        span,
+    );
     add_balancer_and_hung_apply(
         &mut shape,
         &mut Prng::new(u128::from(seed) << 64 | 40),
@@ -334,6 +339,16 @@ fn add_races(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if one_in(prng, if has_delays { 3 } else { 12 }) {
         let at = draw_start(shape, prng, span);
         shape.tenants.push(Tenant::draw_signal_order(prng, at));
+    }
+}
+
+/// A stream needs a feature level at which its limit of updates can be raised. Runs with chaos or an engine bug have no
+/// tenants.
+fn add_stream(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let has_limits = shape.level >= features::CONFIGURED_RUN_LIMITS;
+    if has_limits && !shape.has_chaos && !has_engine_bug(shape) && one_in(prng, 6) {
+        let at = draw_start(shape, prng, span);
+        shape.tenants.push(Tenant::draw_stream(prng, at));
     }
 }
 

@@ -140,7 +140,8 @@ impl Answers {
         self.say(id, "complete", "Response", &body, true);
     }
 
-    fn say(
+    /// Adds a message about an update. If it is `placed`, a command gives it its place among the others.
+    pub(crate) fn say(
         &mut self,
         id: &str,
         suffix: &str,

@@ -30,6 +30,7 @@ mod schedule_changes;
 mod search_attributes;
 mod signal_order;
 pub(crate) mod split_work;
+mod stream;
 mod teams;
 mod time_skipping;
 mod topology;
@@ -67,6 +68,7 @@ use rate_limits::RateLimits;
 use schedule_changes::ScheduleChanges;
 use search_attributes::SearchAttributes;
 use signal_order::SignalOrder;
+use stream::Stream;
 use teams::Teams;
 use time_skipping::TimeSkipping;
 use waiters::Waiters;
@@ -131,6 +133,8 @@ pub enum Kind {
     FanOut(FanOut),
     /// Queries and updates that follow signals closely.
     SignalOrder(SignalOrder),
+    /// Readers that long-poll by updates, while signals write and the workflow continues as new.
+    Stream(Stream),
     /// Two teams with their own API keys, which try to change each other's workflows.
     Teams(Teams),
     /// Calls of all methods, generated from their descriptors.
@@ -177,6 +181,7 @@ impl Kind {
             Self::HotQueue => "hot-queue",
             Self::FanOut(_) => outbox_mistakes::NAMESPACE,
             Self::SignalOrder(_) => "signal-order",
+            Self::Stream(_) => "stream",
             Self::Teams(_) => teams::NAMESPACE,
             Self::Generated(_) => generated::NAMESPACE,
             Self::Model(model) => model.name(),
@@ -232,6 +237,7 @@ impl Tenant {
             Kind::Generated(Generated::draw(prng)),
         ]);
         kinds.extend(Model::ALL.map(Kind::Model));
+        kinds.push(Kind::Stream(Stream::draw(prng)));
 
         kinds.into_iter().map(|kind| Self { at, kind }).collect()
     }
@@ -334,6 +340,14 @@ impl Tenant {
         Self {
             at,
             kind: Kind::SignalOrder(SignalOrder::draw(prng)),
+        }
+    }
+
+    /// The tenant of a stream.
+    pub fn draw_stream(prng: &mut Prng, at: Duration) -> Self {
+        Self {
+            at,
+            kind: Kind::Stream(Stream::draw(prng)),
         }
     }
 
@@ -465,6 +479,9 @@ impl Tenant {
         if matches!(&self.kind, Kind::Generated(it) if it.has_small_limits) {
             return Some((self.kind.name().into(), small_limits()));
         }
+        if let Kind::Stream(stream) = &self.kind {
+            return Some((self.kind.name().into(), stream.limits()));
+        }
         let Kind::Limits(limits) = &self.kind else {
             return None;
         };
@@ -533,6 +550,7 @@ impl Tenant {
             Kind::HotQueue => hot_queue::work(&namespace).await,
             Kind::FanOut(it) => it.work(&namespace).await,
             Kind::SignalOrder(it) => it.work(&namespace).await,
+            Kind::Stream(it) => it.work(&namespace).await,
             Kind::Teams(it) => it.work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
             Kind::Archival => return archival::work(&namespace).await,
