@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from temporalio import activity, workflow
+from temporalio.api.workflowservice.v1 import StartBatchOperationRequest
 from temporalio.client import (Client, Schedule, ScheduleActionStartWorkflow, ScheduleIntervalSpec, ScheduleSpec,
                                WorkflowFailureError)
 from temporalio.common import RetryPolicy
@@ -108,6 +109,9 @@ async def load(address: str) -> None:
     new = lambda: f"w-{uuid.uuid4()}"  # noqa: E731
     run = lambda end, **more: client.start_workflow(Measured.run, end, id=new(), task_queue=queue, **more)  # noqa: E731
     done(mainstay("task-queue", "limit", "-t", "limited", "--max-running", 1, "--allow-unknown", "--address", address))
+    # A worker without a cache names no sticky queue.
+    async with a_worker(client, f"{queue}-uncached", workflows=[Measured], activities=[measured_activity], max_cached_workflows=0):
+        await client.execute_workflow(Measured.run, "", id=new(), task_queue=f"{queue}-uncached")
     # Nobody polls yet: tasks wait.
     waits = await run("")
     doomed = await run("wait", execution_timeout=timedelta(seconds=1))
@@ -128,7 +132,10 @@ async def load(address: str) -> None:
         taken = await run("wait")
         with pytest.raises(WorkflowAlreadyStartedError):
             await client.start_workflow(Measured.run, "", id=taken.id, task_queue=queue)
-        await taken.terminate()
+        await client.workflow_service.start_batch_operation(StartBatchOperationRequest(
+            namespace="default", job_id=new(), reason="measured", executions=[{"workflow_id": taken.id}], termination_operation={}))
+        with pytest.raises(WorkflowFailureError):
+            await taken.result()
         with pytest.raises(RPCError):
             await client.get_workflow_handle("no-such-workflow").describe()
         with pytest.raises(RPCError):
@@ -170,6 +177,11 @@ def test_what_was_done_is_counted(own, port):
         assert value(text, name, operation="CompletionStats", namespace="default", workflowType="Measured") >= least, name
     for outcome in ("successful", "pending"):
         assert value(text, "nexus_outbound_requests", destination="billing", method="StartOperation", outcome=outcome) == 1
+    for outcome in ("sync_success", "async_success"):
+        assert value(text, "nexus_requests", nexus_endpoint="billing", method="StartNexusOperation", outcome=outcome) == 1
+    assert value(text, "batcher_processor_requests", namespace="default") == 1
+    assert value(text, "complete_workflow_task_sticky_enabled_count") >= 5
+    assert value(text, "task_schedule_to_start_latency_count", partition="__sticky__") >= 5
     starts = dict(operation="StartWorkflowExecution", service_name="frontend", namespace="default")
     assert value(text, "service_requests", **starts) >= 10
     assert value(text, "service_latency_count", **starts) == value(text, "service_requests", **starts)

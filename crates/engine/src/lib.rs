@@ -19,7 +19,7 @@ pub mod failures;
 mod messages;
 mod migration;
 mod nexus;
-mod note;
+pub mod note;
 pub mod outbound;
 mod relations;
 mod repairs;
@@ -171,8 +171,14 @@ pub fn apply<'a>(
     let reply = match result {
         Ok(reply) => Ok(reply),
         Err(Stop::Refused(error)) => {
-            // A refusal discards the command's writes, unless its handler has asked to keep them.
+            // A refusal discards the command's writes and most notes, unless its handler has asked to keep them.
+            let about_refusal: Vec<_> = tx
+                .notes
+                .extract_if(.., |note| note.is_about_refusal())
+                .collect();
             tx.refused();
+            tx.notes.extend(about_refusal);
+
             // After most refusals Temporal drops its in-memory state of the run, such as a pending attempt to close.
             // Clients can observe that, so the engine clears the same state.
             if let Some(op) = &command.op {

@@ -4,6 +4,8 @@
 //! It does not know what a node is (the caller implements [`Host`]), nor does it serve connections (the caller passes
 //! requests to [`answers`]).
 
+mod absent;
+mod labels;
 mod metric;
 pub mod page;
 mod process;
@@ -11,6 +13,7 @@ mod recorder;
 pub mod registry;
 mod serve;
 
+pub use labels::LabelStyle;
 pub use process::{measure_heaps, resident_bytes};
 pub use recorder::{Recorder, install};
 pub use serve::{

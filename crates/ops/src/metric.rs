@@ -58,9 +58,9 @@ pub enum Origin {
     Process,
 }
 
-const SECONDS_BUCKETS: [f64; 19] = [
+const SECONDS_BUCKETS: [f64; 21] = [
     0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
-    5.0, 10.0, 25.0, 60.0, 300.0,
+    5.0, 10.0, 25.0, 60.0, 300.0, 500.0, 1_000.0,
 ];
 const SIZE_BUCKETS: [f64; 11] = [
     256.0,
@@ -116,15 +116,22 @@ impl When {
     }
 }
 
+impl Origin {
+    /// Which convention a name follows, by its prefix.
+    pub(crate) fn of(name: &str) -> Self {
+        match name {
+            name if name.starts_with("mainstay_") => Self::Own,
+            name if name.starts_with("process_") => Self::Process,
+            _ => Self::Temporal,
+        }
+    }
+}
+
 impl Metric {
-    /// Which convention the name follows, by its prefix.
+    /// Which convention the name follows.
     #[must_use]
     pub fn origin(&self) -> Origin {
-        match self.name {
-            name if name.starts_with("mainstay_") => Origin::Own,
-            name if name.starts_with("process_") => Origin::Process,
-            _ => Origin::Temporal,
-        }
+        Origin::of(self.name)
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::fmt::Write;
 
-use crate::registry::{ABSENT, METRICS, Metric, Origin};
+use crate::absent::{ABSENT, Absent};
+use crate::registry::{METRICS, Metric, Origin};
 
 /// The text of the page before its tables of metrics.
 const INTRODUCTION: &str = "# Prometheus metrics and health probes
 
-This page is generated from `crates/ops/src/registry.rs` by `MAINSTAY_WRITE=1 cargo test -p mainstay-ops`. A test checks
+This page is generated from `crates/ops/src` by `MAINSTAY_WRITE=1 cargo test -p mainstay-ops`. A test checks
 it against what a server exports under load. See also the ready-made
 [alerts and Grafana dashboard](containers.md#prometheus-alerts-and-grafana-dashboard), and
 [OpenTelemetry tracing and logs](tracing.md).
@@ -18,10 +19,41 @@ it against what a server exports under load. See also the ready-made
 TLS certificates, scrape with `scheme: https`. If it requires authentication, send an
 [API key](security.md#manage-api-keys) with the role `cluster:read` as the bearer token.
 
-Where a metric means the same as one of Temporal's, it has Temporal's name, labels and unit, so that existing dashboards
-work: counters have no `_total` suffix, and times are in seconds. One node plays the roles `frontend`, `history` and
-`matching`, which the label `service_name` distinguishes. Mainstay's own metrics start with `mainstay_` and follow
-Prometheus naming conventions.
+Where a metric means the same as one of Temporal's, it has Temporal's name and unit: counters have no `_total` suffix, and
+times are in seconds. One node plays the roles `frontend`, `history` and `matching`, which the label `service_name`
+distinguishes. Mainstay's own metrics start with `mainstay_` and follow Prometheus naming conventions.
+
+What a shard's leader counts (the ends of workflows, activities and workflow tasks, state transitions, timeouts, schedule
+actions) is counted on one node only, so sum it over the cluster. No event is counted twice. One that is committed just
+as its leader fails may not be counted, and runs that a [migration](migrating.md) copies are not counted as closed.
+
+## Keep the alerts and dashboards of Temporal
+
+Start every node with `--metrics-labels temporal`. It changes only the metrics that have Temporal's names:
+
+| | `--metrics-labels mainstay`, the default | `--metrics-labels temporal` |
+|---|---|---|
+| label values | as they are: `night-jobs` | as tally, Temporal's default exporter, writes them. Each character other than an ASCII letter or digit becomes `_`: `night_jobs` |
+| `namespace` of `service_*` in the role `history` | `all` | the namespace |
+| `service_name` of `restarts` | `server` | `frontend`, `history`, `matching` and `worker` |
+
+Names that are then spelled alike share one series: their counts add up, and the age of their backlog is the greatest.
+
+Alerts on workflows, activities, task queues, schedules and the API then find their series. Check the others against the
+[metrics that do not exist](#temporal-metrics-that-do-not-exist): an alert on one of those never fires, and nor does
+one that adds it to other terms. These queries find less than on Temporal, too:
+
+| a query that selects | finds | use instead |
+|---|---|---|
+| `service_latency` or `service_errors*` of the role `matching` | nothing: task queues are no service of their own | the role `frontend`, `task_dispatch_latency` |
+| `persistence_*` of the roles `frontend` and `matching`, or of operations on task tables such as `CreateTasks` | nothing: a task is written with its workflow | the role `history` |
+| `client_*` | calls between nodes, all with `service_name` `frontend`; nothing on a single node | `service_*` |
+| `service_requests` of `RecordWorkflowTaskStarted` or `RecordActivityTaskStarted` | too few: a task for a waiting poll often starts in the write that creates it | `task_schedule_to_start_latency_count` |
+| `task_*` of `Visibility…`, `TransferActiveTaskActivity` or `TransferActiveTaskWorkflowTask` | nothing: that work needs no background task | `visibility_persistence_*`, `task_dispatch_latency` |
+| `task_latency_queue` of `Transfer…` | no samples: a message has no due time | `task_latency` |
+| `persistence_*` or `task_*` by `namespace` | reads, and writes for a whole shard, under `all` | |
+| a label that the tables below do not list, such as `worker_build_id`, `versioning_behavior` or `resource_exhausted_scope` | nothing | |
+| one bucket by `le` | that bucket only if it is one of ours: from 0.1 ms to 1,000 s, mostly in steps of 1, 2.5 and 5 | `histogram_quantile` |
 
 If your scrape configuration adds its own `namespace` label, keep the server's as `temporal_namespace`, which Temporal's
 dashboards group by:
@@ -34,9 +66,6 @@ metric_relabel_configs:
 
 Prometheus renames the colliding label to `exported_namespace`. Without a collision, or with `honor_labels`, use
 `namespace` as the source label.
-
-Events that a shard's leader counts (workflow outcomes, state transitions, timeouts, schedule actions) are counted on
-one node only, so sum them over the cluster.
 
 ## Health probes
 
@@ -56,10 +85,12 @@ Label values are capped to keep scrapes small. Histograms have a lower cap, beca
 | label | values with their own series | of those, with their own histograms |
 |---|---|---|
 | namespace | the first 100 | the first 20 |
-| workflow type | the first 200 | the first 50 |
-| task queue | the first 200 | the first 20 |
+| workflow type with its task queue, in `workflow_*` | the first 200 | the first 50 |
+| activity type with its workflow type and task queue, in `activity_*` | the first 300 | the first 25 |
+| task queue | the first 200 | the first 20; 60 in `task_schedule_to_start_latency`, where each kind of task counts |
 
 Later values are reported as `__other__`, sticky task queues as `__sticky__`, and nonexistent namespaces as `_unknown_`.
+In `workflow_*` and `activity_*`, only `taskqueue` becomes `__other__` at first, and as many types again keep their names.
 
 ## When a metric appears
 
@@ -71,6 +102,18 @@ Later values are reported as `__other__`, sticky task queues as `__sticky__`, an
 | in a cluster | if there are other nodes |
 | with TLS | if the server has certificates |
 | on a standby | at the `--metrics-address` of `mainstay standby follow` |
+";
+
+/// The text before the rows of the metrics that do not exist.
+const ABSENT_HEAD: &str = "
+## Temporal metrics that do not exist
+
+Each metric in Temporal's reference of server metrics, in its server dashboards, and in two widely used sets of alerts is
+either above or here. `crates/ops/temporal-metrics.txt` lists them with their sources. Temporal has further metrics for its own
+internals, which do not exist here either.
+
+| names | reason | use instead |
+|---|---|---|
 ";
 
 /// The whole page, as Markdown.
@@ -92,11 +135,17 @@ pub fn page() -> String {
         }
     }
 
-    text += "\n## Temporal metrics that do not exist\n\n| name | reason |\n|---|---|\n";
-    for (name, reason) in ABSENT {
-        let _ = writeln!(text, "| `{name}` | {reason} |");
+    text += ABSENT_HEAD;
+    for absent in ABSENT {
+        text += &absent_row(absent);
     }
     text
+}
+
+/// The row of metrics that do not exist.
+fn absent_row(absent: &Absent) -> String {
+    let names = absent.names.replace(' ', "`, `");
+    format!("| `{names}` | {} | {} |\n", absent.reason, absent.instead)
 }
 
 /// A metric's row in a Markdown table.

@@ -5,9 +5,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use mainstay_platform::{Memory, Process};
 use metrics::{counter, gauge};
 
+use crate::labels::LabelStyle;
+
 /// Sets the metrics that never change while the process runs.
-pub(crate) fn record_start(version: &str, api_version: &str) {
-    counter!("restarts", "service_name" => "server").increment(1);
+pub(crate) fn record_start(style: LabelStyle, version: &str, api_version: &str) {
+    let roles: &[&'static str] = match style {
+        LabelStyle::Mainstay => &["server"],
+        LabelStyle::Temporal => &["frontend", "history", "matching", "worker"],
+    };
+    for role in roles {
+        counter!("restarts", "service_name" => *role).increment(1);
+    }
+
     let labels = [
         ("build_version", version.to_owned()),
         ("server_version", api_version.to_owned()),

@@ -3,12 +3,14 @@
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
+use crate::labels::{LabelStyle, Styled};
 use crate::registry::{Kind, METRICS, Metric};
 
 /// A handle of the process's recorder.
 #[derive(Clone)]
 pub struct Recorder {
     handle: PrometheusHandle,
+    pub(crate) style: LabelStyle,
     is_unprintable: fn(char) -> bool,
 }
 
@@ -17,18 +19,20 @@ pub struct Recorder {
 ///
 /// # Errors
 /// If a global recorder is already installed.
-pub fn install(is_unprintable: fn(char) -> bool) -> Result<Recorder, String> {
+pub fn install(style: LabelStyle, is_unprintable: fn(char) -> bool) -> Result<Recorder, String> {
     let recorder = builder()
         .map_err(|error| error.to_string())?
         .build_recorder();
     let handle = recorder.handle();
-    metrics::set_global_recorder(recorder).map_err(|error| error.to_string())?;
+    metrics::set_global_recorder(Styled::new(recorder, style))
+        .map_err(|error| error.to_string())?;
 
     for metric in METRICS {
         describe(metric);
     }
     Ok(Recorder {
         handle,
+        style,
         is_unprintable,
     })
 }

@@ -6,8 +6,7 @@ pub use crate::metric::{Kind, Metric, Origin, When};
 
 // The sets of labels that several metrics share.
 const REQUEST_LABELS: &[&str] = &["operation", "service_name", "namespace"];
-const STORE_LABELS: &[&str] = &["operation", "service_name"];
-const TASK_LABELS: &[&str] = &["operation", "service_name"];
+const VISIBILITY_LABELS: &[&str] = &["operation", "service_name"];
 const QUEUE_LABELS: &[&str] = &[
     "operation",
     "service_name",
@@ -16,7 +15,38 @@ const QUEUE_LABELS: &[&str] = &[
     "task_type",
     "partition",
 ];
-const WORKFLOW_LABELS: &[&str] = &["operation", "service_name", "namespace", "workflowType"];
+const WORKFLOW_LABELS: &[&str] = &[
+    "operation",
+    "service_name",
+    "namespace",
+    "taskqueue",
+    "workflowType",
+    "namespace_state",
+];
+const ACTIVITY_LABELS: &[&str] = &[
+    "operation",
+    "service_name",
+    "namespace",
+    "taskqueue",
+    "workflowType",
+    "activityType",
+];
+const ACTIVITY_TIMEOUT_LABELS: &[&str] = &[
+    "operation",
+    "service_name",
+    "namespace",
+    "taskqueue",
+    "workflowType",
+    "activityType",
+    "timeout_type",
+];
+const HANDLER_LABELS: &[&str] = &[
+    "service_name",
+    "namespace",
+    "nexus_endpoint",
+    "method",
+    "outcome",
+];
 const NAMESPACE_LABELS: &[&str] = &["service_name", "namespace"];
 const CALL_LABELS: &[&str] = &[
     "service_name",
@@ -158,42 +188,49 @@ pub const METRICS: &[Metric] = &[
     metric(
         "persistence_requests",
         Kind::Counter,
-        STORE_LABELS,
+        REQUEST_LABELS,
         When::Always,
         "Durable writes (one Raft log entry each) and reads of workflows and other entities.",
     ),
     metric(
         "persistence_latency",
         Kind::Seconds,
-        STORE_LABELS,
+        REQUEST_LABELS,
         When::Always,
         "Latency of durable writes and reads. A write counts until it is replicated, synced and applied.",
     ),
     metric(
         "persistence_errors",
         Kind::Counter,
-        STORE_LABELS,
+        REQUEST_LABELS,
         When::Always,
         "Durable writes and reads that failed.",
     ),
     metric(
+        "persistence_error_with_type",
+        Kind::Counter,
+        &["operation", "service_name", "namespace", "error_type"],
+        When::Fault,
+        "The same, by error type.",
+    ),
+    metric(
         "visibility_persistence_requests",
         Kind::Counter,
-        STORE_LABELS,
+        VISIBILITY_LABELS,
         When::Always,
         "Workflow list and count requests.",
     ),
     metric(
         "visibility_persistence_latency",
         Kind::Seconds,
-        STORE_LABELS,
+        VISIBILITY_LABELS,
         When::Always,
         "Latency of list and count requests.",
     ),
     metric(
         "visibility_persistence_errors",
         Kind::Counter,
-        STORE_LABELS,
+        VISIBILITY_LABELS,
         When::Always,
         "List and count requests that failed or were rejected.",
     ),
@@ -268,6 +305,152 @@ pub const METRICS: &[Metric] = &[
         "History size of a run at its close.",
     ),
     metric(
+        "activity_success",
+        Kind::Counter,
+        ACTIVITY_LABELS,
+        When::Once,
+        "Activities that completed.",
+    ),
+    metric(
+        "activity_task_fail",
+        Kind::Counter,
+        ACTIVITY_LABELS,
+        When::Once,
+        "Activity attempts that failed, whether or not a retry follows.",
+    ),
+    metric(
+        "activity_fail",
+        Kind::Counter,
+        ACTIVITY_LABELS,
+        When::Once,
+        "Activities that failed, with no retry to follow.",
+    ),
+    metric(
+        "activity_task_timeout",
+        Kind::Counter,
+        ACTIVITY_TIMEOUT_LABELS,
+        When::Once,
+        "Activity attempts that timed out, whether or not a retry follows.",
+    ),
+    metric(
+        "activity_timeout",
+        Kind::Counter,
+        ACTIVITY_TIMEOUT_LABELS,
+        When::Once,
+        "Activities that timed out, with no retry to follow.",
+    ),
+    metric(
+        "activity_cancel",
+        Kind::Counter,
+        ACTIVITY_LABELS,
+        When::Once,
+        "Activities whose worker confirmed a cancellation, and standalone activities that were cancelled while they waited.",
+    ),
+    metric(
+        "activity_terminate",
+        Kind::Counter,
+        ACTIVITY_LABELS,
+        When::Once,
+        "Standalone activities that were terminated.",
+    ),
+    metric(
+        "activity_start_to_close_latency",
+        Kind::Seconds,
+        ACTIVITY_LABELS,
+        When::Once,
+        "Duration of an activity attempt that did not time out.",
+    ),
+    metric(
+        "activity_end_to_end_latency",
+        Kind::Seconds,
+        ACTIVITY_LABELS,
+        When::Once,
+        "The same, under the name that it has up to Temporal 1.28.",
+    ),
+    metric(
+        "activity_schedule_to_close_latency",
+        Kind::Seconds,
+        ACTIVITY_LABELS,
+        When::Once,
+        "Time from the scheduling of an activity to its close, over all attempts.",
+    ),
+    metric(
+        "task_schedule_to_start_latency",
+        Kind::Seconds,
+        QUEUE_LABELS,
+        When::Once,
+        "Time until a poll started a workflow task or an activity attempt. Eager tasks, and tasks that only carry updates, are left out.",
+    ),
+    metric(
+        "workflow_task_attempt",
+        Kind::Counts,
+        REQUEST_LABELS,
+        When::Once,
+        "The attempt of each workflow task that a poll started. It is above 1 while a workflow's tasks keep failing.",
+    ),
+    metric(
+        "workflow_tasks_completed",
+        Kind::Counter,
+        &["operation", "service_name", "namespace", "first_attempt"],
+        When::Once,
+        "Workflow tasks that completed. Unlike on Temporal, one with a bad command counts only as failed.",
+    ),
+    metric(
+        "complete_workflow_task_sticky_enabled_count",
+        Kind::Counter,
+        REQUEST_LABELS,
+        When::Once,
+        "Of those, the tasks whose worker named a sticky queue.",
+    ),
+    metric(
+        "complete_workflow_task_sticky_disabled_count",
+        Kind::Counter,
+        REQUEST_LABELS,
+        When::Once,
+        "Of those, the tasks whose worker named none.",
+    ),
+    metric(
+        "failed_workflow_tasks",
+        Kind::Counter,
+        &[
+            "operation",
+            "service_name",
+            "namespace",
+            "failure",
+            "first_attempt",
+        ],
+        When::Fault,
+        "Workflow tasks that failed: by their worker's report (RespondWorkflowTaskFailed), or by a bad command (RespondWorkflowTaskCompleted).",
+    ),
+    metric(
+        "wf_too_many_pending_activities",
+        Kind::Counter,
+        REQUEST_LABELS,
+        When::Fault,
+        "Workflow tasks that failed at the limit of pending activities.",
+    ),
+    metric(
+        "wf_too_many_pending_child_workflows",
+        Kind::Counter,
+        REQUEST_LABELS,
+        When::Fault,
+        "Workflow tasks that failed at the limit of pending children.",
+    ),
+    metric(
+        "wf_too_many_pending_cancel_requests",
+        Kind::Counter,
+        REQUEST_LABELS,
+        When::Fault,
+        "Workflow tasks that failed at the limit of pending cancel requests.",
+    ),
+    metric(
+        "wf_too_many_pending_external_workflow_signals",
+        Kind::Counter,
+        REQUEST_LABELS,
+        When::Fault,
+        "Workflow tasks that failed at the limit of pending signals.",
+    ),
+    metric(
         "schedule_to_start_timeout",
         Kind::Counter,
         &["operation", "namespace", "service_name"],
@@ -298,44 +481,51 @@ pub const METRICS: &[Metric] = &[
     metric(
         "task_requests",
         Kind::Counter,
-        TASK_LABELS,
+        REQUEST_LABELS,
         When::Once,
         "Background tasks run by shard leaders: timers fired (TimerActiveTask...) and messages delivered (TransferActiveTask...).",
     ),
     metric(
         "task_errors",
         Kind::Counter,
-        TASK_LABELS,
+        REQUEST_LABELS,
         When::Once,
         "Failed attempts of background tasks; each is retried.",
     ),
     metric(
         "task_attempt",
         Kind::Counts,
-        TASK_LABELS,
+        REQUEST_LABELS,
         When::Once,
         "Attempts per background task.",
     ),
     metric(
         "task_latency",
         Kind::Seconds,
-        TASK_LABELS,
+        REQUEST_LABELS,
         When::Once,
         "Latency of a background task, over all its attempts.",
     ),
     metric(
         "task_latency_processing",
         Kind::Seconds,
-        TASK_LABELS,
+        REQUEST_LABELS,
         When::Once,
         "Latency of one attempt of a background task.",
     ),
     metric(
         "task_latency_queue",
         Kind::Seconds,
-        TASK_LABELS,
+        REQUEST_LABELS,
         When::Once,
         "Delay from a timer's due time until it was processed.",
+    ),
+    metric(
+        "shardinfo_scheduled_queue_lag",
+        Kind::Seconds,
+        &["operation", "service_name", "task_category"],
+        When::Always,
+        "How long a shard's oldest timer had been due, each time that its leader fired timers.",
     ),
     metric(
         "syncmatch_latency",
@@ -408,6 +598,20 @@ pub const METRICS: &[Metric] = &[
         "Task queues in memory.",
     ),
     metric(
+        "nexus_requests",
+        Kind::Counter,
+        HANDLER_LABELS,
+        When::Once,
+        "Requests to the Nexus handlers of this cluster's workers.",
+    ),
+    metric(
+        "nexus_latency",
+        Kind::Seconds,
+        HANDLER_LABELS,
+        When::Once,
+        "Duration of those requests.",
+    ),
+    metric(
         "nexus_outbound_requests",
         Kind::Counter,
         CALL_LABELS,
@@ -471,6 +675,20 @@ pub const METRICS: &[Metric] = &[
         "Scheduled actions dropped because the schedule's buffer was full.",
     ),
     metric(
+        "batcher_processor_requests",
+        Kind::Counter,
+        REQUEST_LABELS,
+        When::Once,
+        "Targets on which a batch job has carried out its operation.",
+    ),
+    metric(
+        "batcher_processor_errors",
+        Kind::Counter,
+        REQUEST_LABELS,
+        When::Once,
+        "Targets on which it has failed.",
+    ),
+    metric(
         "numshards_gauge",
         Kind::Gauge,
         SERVICE_LABELS,
@@ -490,6 +708,13 @@ pub const METRICS: &[Metric] = &[
         SERVICE_LABELS,
         When::Always,
         "Times this node stopped leading a shard or the metadata group.",
+    ),
+    metric(
+        "shard_closed_count",
+        Kind::Counter,
+        SERVICE_LABELS,
+        When::Always,
+        "The same as `sharditem_removed_count`.",
     ),
     metric(
         "membership_changed_count",
@@ -1162,41 +1387,5 @@ pub const METRICS: &[Metric] = &[
         &[],
         When::Always,
         "Number of OS threads.",
-    ),
-];
-
-/// Families of Temporal's server that do not exist here, and why.
-pub(crate) const ABSENT: &[(&str, &str)] = &[
-    (
-        "cache_requests, cache_miss, cache_errors, cache_latency",
-        "There is no mutable state cache. Rows are read from the store; see `mainstay_rocksdb_block_cache_bytes`",
-    ),
-    (
-        "lock_latency, lock_requests, acquire_lock_failed",
-        "Workflows are not locked: a shard applies its log entries sequentially",
-    ),
-    (
-        "service_latency_nouserlatency, service_latency_userlatency",
-        "Without workflow locks they would equal `service_latency` and 0",
-    ),
-    (
-        "shard_closed_count, acquire_shards_count, acquire_shards_latency",
-        "Shard leaders are elected; see `sharditem_created_count` and `mainstay_raft_elections_total`",
-    ),
-    (
-        "memory_num_gc, memory_gc_pause_ms",
-        "There is no garbage collector",
-    ),
-    (
-        "lease_requests, lease_failures, forwarded, local_to_*_matches, remote_to_*_matches",
-        "A task queue has one owner and no partitions",
-    ),
-    (
-        "nexus_requests, nexus_latency, nexus_completion_*, nexus_operation_*",
-        "See `service_requests` of `DispatchNexusTask` and `CompleteNexusOperation`, and `nexus_outbound_requests`",
-    ),
-    (
-        "replication_*, archiver_*",
-        "A standby and archival have metrics of their own",
     ),
 ];

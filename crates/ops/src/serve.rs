@@ -96,7 +96,7 @@ where
     B::Error: Into<axum::BoxError>,
 {
     let version = host.version();
-    process::record_start(version.version, version.server_version);
+    process::record_start(recorder.style, version.version, version.server_version);
 
     let router = routes()
         .into_iter()

@@ -3,10 +3,12 @@
 use mainstay_api::log::{self, Reply};
 use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 
+use crate::note::WorkflowTaskEnd;
 use crate::state::convert::or_default;
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
 use crate::state::updates;
+use crate::tasks::measured;
 use crate::tasks::workflow_task::{TaskFailure, check_token, fail, wake};
 use crate::workflow::lifecycle::{self, Termination};
 use crate::{ApplyResult, empty};
@@ -21,6 +23,7 @@ pub(crate) fn fail_by_worker(
     let request = or_default(&command.request);
     let mut run = Run::load_open(tx, &token.run_id)?;
     check_token(&run, &token)?;
+    measured::workflow_task_ended(tx, &token, WorkflowTaskEnd::Failed(request.cause()));
 
     if request.cause() == Cause::GrpcMessageTooLarge {
         // The worker could not send its completion, and a retry would produce the same one.

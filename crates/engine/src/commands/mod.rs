@@ -39,6 +39,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_base::features;
 use mainstay_base::time::NANOS_PER_SECOND;
 
+use crate::note::WorkflowTaskEnd;
 use crate::state::convert::{nanos, or_default};
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::run::Run;
@@ -49,7 +50,7 @@ use crate::state::transaction::Transaction;
 use crate::state::{search_attributes, updates};
 use crate::tasks::worker_build::{self, Worker};
 use crate::tasks::workflow_task::{self, Starter, TaskFailure};
-use crate::tasks::{activities, speculative};
+use crate::tasks::{activities, measured, speculative};
 use crate::workflow::lifecycle::{self, Termination};
 use crate::{ApplyResult, Error, Stop, reply_of};
 
@@ -205,7 +206,10 @@ pub(crate) fn complete(
         Ok(summary) if summary.size > tx.context.limits.transaction_size_max() => {
             refuse_oversized_completion(tx, &token, summary.size)
         }
-        Ok(summary) => save_completion(tx, run, &token, summary, history_limits),
+        Ok(summary) => {
+            measured::workflow_task_completed(tx, &token, &request);
+            save_completion(tx, run, &token, summary, history_limits)
+        }
         Err(rejection) => reject(tx, &token, &request, rejection),
     }
 }
@@ -293,6 +297,7 @@ fn reject(
         Rejection::Broken(fault) => return Err(fault.into()),
     };
     let message = failure_message(cause, &text);
+    measured::workflow_task_ended(tx, token, WorkflowTaskEnd::BadCommand(cause));
 
     // From the second attempt on, a bad command that is not fatal changes nothing, and the task is left to time out.
     // The exception is an attempt to close the run while unseen events are buffered: the worker needs a new task at

@@ -15,10 +15,12 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_base::features;
 
 use crate::nexus::callbacks::{self, AFTER_DELETION_NS};
+use crate::note::ActivityEnd;
 use crate::standalone_activity::run::{ActivityRun, State};
 use crate::state::convert::json_payloads;
 use crate::state::search_attributes::quote;
 use crate::state::transaction::Transaction;
+use crate::tasks::measured;
 use crate::{ApplyResult, Error, empty};
 
 fn refuse(text: String) -> ApplyResult<Reply> {
@@ -74,6 +76,8 @@ pub(super) fn close_canceled(
     run: &mut ActivityRun,
     details: Option<Payloads>,
 ) -> ApplyResult<()> {
+    measured::activity_ended(tx, &run.record, &run.activity, ActivityEnd::Canceled);
+
     let info = FailureInfo::CanceledFailureInfo(CanceledFailureInfo {
         details,
         identity: run.record.cancel_identity.clone(),
@@ -125,6 +129,8 @@ fn close_terminated(
     reason: &str,
     identity: &str,
 ) -> ApplyResult<()> {
+    measured::activity_ended(tx, &run.record, &run.activity, ActivityEnd::Terminated);
+
     let info = FailureInfo::TerminatedFailureInfo(TerminatedFailureInfo {
         identity: identity.into(),
     });

@@ -11,6 +11,7 @@ use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::workflowservice::v1::RecordActivityTaskHeartbeatResponse;
 use mainstay_base::sometimes;
 
+use crate::note::ActivityEnd;
 use crate::standalone_activity::operations::restore_options;
 use crate::standalone_activity::run::{ActivityRun, State};
 use crate::standalone_activity::stops;
@@ -21,6 +22,7 @@ use crate::state::transaction::Transaction;
 use crate::tasks::activities::attempts::{self, TaskLookup};
 use crate::tasks::activities::claims::{self, Taker};
 use crate::tasks::activities::endings::{self, FinalFailure, Lapse};
+use crate::tasks::measured;
 use crate::{ApplyResult, Error, empty, reply_of};
 
 /// Starts the attempt whose task was matched with a poll. A retry of the same command gets the started task again.
@@ -42,6 +44,7 @@ pub(crate) fn start_polled(
     let poll = or_default(&command.poll);
     // The queue must not be paused, and if it has a concurrency limit, the poll needs a permit.
     claims::check(tx, activity, command.permit)?;
+    measured::activity_started(tx, activity);
     attempts::start(
         tx,
         record,
@@ -125,6 +128,8 @@ pub(crate) fn complete(
         let text = format!("invalid transition from {}", run.state());
         return Err(Error::FailedPrecondition(text).into());
     }
+
+    measured::activity_ended(tx, &run.record, &run.activity, ActivityEnd::Completed);
 
     // A completion without a running attempt is shown as an attempt that started and ended now.
     if run.activity.started_ns == 0 {

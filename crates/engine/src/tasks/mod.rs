@@ -3,6 +3,7 @@
 pub(crate) mod activities;
 pub(crate) mod activity_operations;
 pub(crate) mod activity_options;
+pub(crate) mod measured;
 pub(crate) mod retry;
 pub mod speculative;
 pub(crate) mod timers;

@@ -40,7 +40,7 @@ use crate::state::store::EntityKey;
 use crate::state::suggest;
 use crate::state::transaction::Transaction;
 use crate::state::{search_attributes, updates};
-use crate::tasks::{speculative, worker_build};
+use crate::tasks::{measured, speculative, worker_build};
 use crate::{ApplyResult, Error, Note, empty, reply_of};
 
 /// Above this size of history, a task row says about how many bytes its worker will get. It must
@@ -436,6 +436,7 @@ pub(crate) fn start_polled(
         target: command.target.as_ref(),
     };
     let started = start(tx, &mut run, &starter)?;
+    measured::workflow_task_started(tx, &run.record, is_sticky);
 
     if changes_version {
         run_version::begin_transition(&mut run, worker_version, command.target.as_ref());

@@ -294,6 +294,7 @@ pub(crate) fn close(
 
     run.record.status = closure.status as i32;
     run.record.close_ns = tx.now();
+    tx.notes.push(crate::Note::RunEnded(run.id));
     // Lists show the status, so the visibility record must be written again.
     run.mark_listed();
 

@@ -209,12 +209,19 @@ async fn exchange<R: Runtime>(
     }
 
     // Propose the messages at the destination.
-    let operations: Vec<_> = messages
+    let meter = &node.state().meter.tasks;
+    let tasks: Vec<_> = messages
         .iter()
-        .map(|message| message_operation(message.body.as_ref()))
+        .map(|message| {
+            let operation = message_operation(message.body.as_ref());
+            meter.of(
+                &node.state().registry,
+                &message.source_namespace_id,
+                operation,
+            )
+        })
         .collect();
     let begun = R::Instant::now();
-    let tasks = &node.state().meter.tasks;
     sometimes!(!messages.is_empty(), "outbox: about to deliver");
     let floors = batch.low_water_marks.clone();
     let deliver = Op::DeliverMessages(DeliverMessages {
@@ -232,8 +239,8 @@ async fn exchange<R: Runtime>(
     )
     .await;
     if reply.is_err() {
-        for operation in &operations {
-            tasks.failed(operation);
+        for task in &tasks {
+            task.failed();
         }
     }
     let reply = reply?;
@@ -282,8 +289,8 @@ async fn exchange<R: Runtime>(
         sometimes!("outbox: delivered but not yet acknowledged");
         acknowledge(node, source, destination, executed).await?;
         let took = R::Instant::now() - begun;
-        for operation in &operations {
-            tasks.done(operation, took, None);
+        for task in &tasks {
+            task.done(took, None);
         }
     }
 

@@ -347,10 +347,22 @@ async fn fire<R: Runtime>(
         "the engine takes the first timer for the oldest"
     );
 
+    let tasks = &node.state().meter.tasks;
+    let registry = &node.state().registry;
     let due: Vec<_> = rows
         .iter()
-        .map(|row| (timer_operation(row.kind()), row.due_ns))
+        .map(|row| {
+            let operation = timer_operation(row.kind());
+            (tasks.of(registry, &row.namespace_id, operation), row.due_ns)
+        })
         .collect();
+
+    // Timers that delete may be late on purpose: they go by the retention clock, or wait for archival.
+    let oldest = rows.iter().find(|row| !deletes(row));
+    if let Some(lag) = oldest.and_then(|row| metrics::latency(row.due_ns, node.now().as_nanos())) {
+        tasks.timers_lag(lag);
+    }
+
     let command = Command {
         op: Some(Op::FireTimers(FireTimers {
             rows,
@@ -360,11 +372,10 @@ async fn fire<R: Runtime>(
     };
 
     let begun = R::Instant::now();
-    let tasks = &node.state().meter.tasks;
     if let Err(error) = propose::propose(node, group, command).await {
         sometimes!("timers: proposal failed");
-        for (operation, _) in &due {
-            tasks.failed(operation);
+        for (task, _) in &due {
+            task.failed();
         }
         return Err(error);
     }
@@ -376,8 +387,8 @@ async fn fire<R: Runtime>(
     if was_full_batch {
         batch_size.took(took);
     }
-    for (operation, due_ns) in due {
-        tasks.done(operation, took, metrics::latency(due_ns, now_ns));
+    for (task, due_ns) in due {
+        task.done(took, metrics::latency(due_ns, now_ns));
     }
     Ok(())
 }

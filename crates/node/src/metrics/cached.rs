@@ -34,24 +34,59 @@ impl<K: Ord, V> HandleCache<K, V> {
         K: Borrow<Q>,
         Q: Ord + ToOwned<Owned = K> + ?Sized,
     {
+        match self.find_or_add(key, make) {
+            Ok(own) => own,
+            Err(make) => Arc::clone(self.other.get_or_init(|| Arc::new(make(None)))),
+        }
+    }
+
+    /// Like [`Self::get`], but returns `None` in place of the shared handles.
+    pub(super) fn own(&self, key: &K, make: impl FnOnce() -> V) -> Option<Arc<V>>
+    where
+        K: Clone,
+    {
+        self.find_or_add(key, |_: Option<&K>| make()).ok()
+    }
+
+    /// The handles of a key, if it has its own already.
+    pub(super) fn cached<Q>(&self, key: &Q) -> Option<Arc<V>>
+    where
+        K: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
+        let handles = self.handles.read().unwrap_or_else(PoisonError::into_inner);
+        handles.get(key).cloned()
+    }
+
+    /// The key's own handles. If the cache is full and has none, `make` comes back unused.
+    fn find_or_add<Q, F>(&self, key: &Q, make: F) -> Result<Arc<V>, F>
+    where
+        K: Borrow<Q>,
+        Q: Ord + ToOwned<Owned = K> + ?Sized,
+        F: FnOnce(Option<&Q>) -> V,
+    {
         let handles = self.handles.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(cached) = handles.get(key) {
-            return Arc::clone(cached);
+            return Ok(Arc::clone(cached));
+        }
+        // A full cache stays full, so its callers need not wait for each other at the write lock.
+        if handles.len() >= self.capacity {
+            return Err(make);
         }
         drop(handles);
 
-        // Another thread may have added the key between the two locks.
+        // Another thread may have added a key between the two locks.
         let mut handles = self.handles.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(cached) = handles.get(key) {
-            return Arc::clone(cached);
+            return Ok(Arc::clone(cached));
         }
         if handles.len() >= self.capacity {
-            return Arc::clone(self.other.get_or_init(|| Arc::new(make(None))));
+            return Err(make);
         }
 
         let new = Arc::new(make(Some(key)));
         handles.insert(key.to_owned(), Arc::clone(&new));
-        new
+        Ok(new)
     }
 
     /// All keys that have handles of their own, with those handles.

@@ -3,25 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstay_api::log::command::Op;
+use mainstay_api::log;
 use mainstay_api::operations::OpSpec;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use metrics::{Counter, Histogram, counter, histogram};
 
-use super::{ErrorKind, HandleCache, Operation, Role, kind_of};
+use super::by_namespace::{ALL, ByNamespace};
+use super::{ErrorKind, Operation, Role, kind_of};
+use crate::namespace_registry::Registry;
 
-/// The namespace label of commands, which are not counted by namespace.
-const ALL: &str = "all";
-
-/// The metrics of commands, by the name of their operation.
-pub(crate) struct Commands(HandleCache<&'static str, Command>);
-
-impl Default for Commands {
-    fn default() -> Self {
-        Self(HandleCache::new(64))
-    }
-}
+/// The metrics of commands, by their namespace and the name of their operation.
+#[derive(Default)]
+pub(crate) struct Commands(ByNamespace<&'static str, Command>);
 
 /// The handles for the commands of one operation.
 struct Command {
@@ -31,15 +25,23 @@ struct Command {
 
 impl Commands {
     /// Counts a command that begins. Its end is recorded when the timer is dropped.
-    pub(crate) fn begin<R: Runtime>(&self, op: Option<&Op>) -> CommandTimer<R> {
+    pub(crate) fn begin<R: Runtime>(
+        &self,
+        registry: &Registry,
+        command: &log::Command,
+    ) -> CommandTimer<R> {
         let OpSpec {
             metric: name,
             store_metric: store,
             ..
-        } = OpSpec::of(op);
-        let command = self.0.get(&name, |_| Command {
-            operation: Operation::new(name, Role::History, ALL, ALL),
-            store: Access::new(PERSISTENCE, store, Role::History),
+        } = OpSpec::of(command.op.as_ref());
+        let command = self.0.get(registry, &command.namespace_id, &name, |label| {
+            let namespace = &label.of_counters;
+            let timed = &label.of_histograms;
+            Command {
+                operation: Operation::new(name, Role::History, namespace, timed),
+                store: Access::of_persistence(store, namespace, timed),
+            }
         });
 
         command.operation.begun();
@@ -71,10 +73,10 @@ impl<R: Runtime> Drop for CommandTimer<R> {
         self.command.operation.ended(took, self.error);
 
         // A refusal for which the caller is to blame is no error of the store.
-        let is_server_fault = self
+        let fault = self
             .error
-            .is_some_and(|kind| kind.counter == Some(super::errors::FAULT));
-        self.command.store.ended(took, is_server_fault);
+            .filter(|kind| kind.counter == Some(super::errors::FAULT));
+        self.command.store.record(took, fault);
     }
 }
 
@@ -83,47 +85,57 @@ pub(crate) struct Access {
     requests: Counter,
     latency: Histogram,
     errors: Counter,
+    /// The labels of `persistence_error_with_type`, apart from the type. Lists have no such counter.
+    error_labels: Option<[(&'static str, String); 3]>,
 }
-
-/// The names of the metrics of one family.
-struct Family {
-    requests: &'static str,
-    latency: &'static str,
-    errors: &'static str,
-}
-
-const PERSISTENCE: Family = Family {
-    requests: "persistence_requests",
-    latency: "persistence_latency",
-    errors: "persistence_errors",
-};
-const VISIBILITY: Family = Family {
-    requests: "visibility_persistence_requests",
-    latency: "visibility_persistence_latency",
-    errors: "visibility_persistence_errors",
-};
 
 impl Access {
-    fn new(family: Family, operation: &'static str, role: Role) -> Self {
-        let labels = [("operation", operation), ("service_name", role.name())];
-        let Family {
-            requests,
-            latency,
-            errors,
-        } = family;
+    /// `histogram_label` takes the place of `namespace` in the histogram.
+    fn of_persistence(operation: &str, namespace: &str, histogram_label: &str) -> Self {
+        let labels = |namespace: &str| {
+            [
+                ("operation", operation.to_owned()),
+                ("service_name", Role::History.name().to_owned()),
+                ("namespace", namespace.to_owned()),
+            ]
+        };
+
         Self {
-            requests: counter!(requests, &labels),
-            latency: histogram!(latency, &labels),
-            errors: counter!(errors, &labels),
+            requests: counter!("persistence_requests", &labels(namespace)),
+            latency: histogram!("persistence_latency", &labels(histogram_label)),
+            errors: counter!("persistence_errors", &labels(namespace)),
+            error_labels: Some(labels(namespace)),
         }
     }
 
-    /// Counts an access that has ended, with its latency.
+    fn of_visibility(operation: &'static str) -> Self {
+        let labels = [
+            ("operation", operation),
+            ("service_name", Role::Frontend.name()),
+        ];
+        Self {
+            requests: counter!("visibility_persistence_requests", &labels),
+            latency: histogram!("visibility_persistence_latency", &labels),
+            errors: counter!("visibility_persistence_errors", &labels),
+            error_labels: None,
+        }
+    }
+
+    /// Counts a read that has ended, with its latency.
     pub(crate) fn ended(&self, took: Duration, failed: bool) {
+        self.record(took, failed.then_some(ErrorKind::INTERNAL));
+    }
+
+    fn record(&self, took: Duration, fault: Option<ErrorKind>) {
         self.requests.increment(1);
         self.latency.record(took.as_secs_f64());
-        if failed {
-            self.errors.increment(1);
+
+        let Some(fault) = fault else { return };
+        self.errors.increment(1);
+        if let Some(labels) = &self.error_labels {
+            let mut labels = labels.to_vec();
+            labels.push(("error_type", fault.name.to_owned()));
+            counter!("persistence_error_with_type", &labels).increment(1);
         }
     }
 }
@@ -139,10 +151,10 @@ pub(crate) struct Reads {
 impl Reads {
     pub(crate) fn new() -> Self {
         Self {
-            history: Access::new(PERSISTENCE, "ReadHistoryBranch", Role::History),
-            execution: Access::new(PERSISTENCE, "GetWorkflowExecution", Role::History),
-            list: Access::new(VISIBILITY, "ListWorkflowExecutions", Role::Frontend),
-            count: Access::new(VISIBILITY, "CountWorkflowExecutions", Role::Frontend),
+            history: Access::of_persistence("ReadHistoryBranch", ALL, ALL),
+            execution: Access::of_persistence("GetWorkflowExecution", ALL, ALL),
+            list: Access::of_visibility("ListWorkflowExecutions"),
+            count: Access::of_visibility("CountWorkflowExecutions"),
         }
     }
 }

@@ -42,6 +42,7 @@ impl ErrorKind {
     pub const NAMESPACE_STATE: Self = kind("serviceerror_NamespaceInvalidState", None);
     /// One of several operations was refused.
     pub const MULTI: Self = kind("serviceerror_MultiOperationExecution", None);
+    pub(super) const INTERNAL: Self = kind("serviceerror_Internal", Some(FAULT));
     const NOT_FOUND: Self = kind(
         "serviceerror_NotFound",
         Some("service_errors_entity_not_found"),
@@ -83,7 +84,7 @@ pub fn kind_of(error: &Error) -> ErrorKind {
         }
         Error::Aborted(_) | Error::CompletionPagesLost => kind("serviceerror_Aborted", None),
         Error::Unimplemented(_) => kind("serviceerror_Unimplemented", None),
-        Error::Internal(_) | Error::Discarded => kind("serviceerror_Internal", Some(FAULT)),
+        Error::Internal(_) | Error::Discarded => ErrorKind::INTERNAL,
     }
 }
 

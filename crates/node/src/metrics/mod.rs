@@ -9,17 +9,24 @@
 //! The number of sets is bounded, and all later ones share the label [`OTHER`]. Histograms take most of a scrape, so
 //! they have a lower bound of their own ([`Room`]).
 
+mod activities;
 mod admission;
+mod batches;
+mod by_namespace;
+mod by_queue;
 mod cached;
 mod calls;
 mod commands;
 mod errors;
 mod nexus;
+mod nexus_handlers;
 mod outcomes;
 mod queue_limits;
 mod queues;
 mod service;
+mod task_starts;
 mod tasks;
+mod workflow_tasks;
 
 pub use cached::{HandleCache, OTHER, Room};
 pub use errors::{ErrorKind, kind_of};
@@ -28,12 +35,14 @@ pub use service::{Operation, Role};
 pub(crate) use admission::Admission;
 pub(crate) use calls::{Calls, SHARED_NAME};
 pub(crate) use commands::{Commands, Reads};
+pub(crate) use nexus_handlers::HandlerCall;
 pub(crate) use outcomes::Outcomes;
 pub(crate) use queues::Queues;
 pub(crate) use tasks::{Tasks, message_operation, timer_operation};
 
 pub use mainstay_api::camel;
 use mainstay_api::temporal::enums::v1::CommandType;
+use mainstay_engine::note::Span;
 use metrics::{Counter, counter};
 
 /// The metrics of a node.
@@ -47,6 +56,8 @@ pub(crate) struct Meter {
     pub(crate) shards: Shards,
     pub(crate) admission: Admission,
     pub(crate) nexus: nexus::Nexus,
+    pub(crate) nexus_handlers: nexus_handlers::NexusHandlers,
+    pub(crate) batches: batches::Batches,
 }
 
 impl Default for Meter {
@@ -61,6 +72,8 @@ impl Default for Meter {
             shards: Shards::new(),
             admission: Admission::default(),
             nexus: nexus::Nexus::default(),
+            nexus_handlers: nexus_handlers::NexusHandlers::default(),
+            batches: batches::Batches::default(),
         }
     }
 }
@@ -84,6 +97,12 @@ pub(crate) fn latency(from_ns: i64, to_ns: i64) -> Option<std::time::Duration> {
     span(to_ns.saturating_sub(from_ns))
 }
 
+/// The [`latency`] of a span that the engine has noted, in seconds.
+fn measured(span: Option<Span>) -> Option<f64> {
+    let Span { from_ns, to_ns } = span?;
+    Some(latency(from_ns, to_ns)?.as_secs_f64())
+}
+
 /// A command's name for a label: `ScheduleActivityTask`.
 #[must_use]
 pub fn command_name(kind: CommandType) -> String {
@@ -93,7 +112,8 @@ pub fn command_name(kind: CommandType) -> String {
 /// Counters for changes of leaderships and of the cluster's members, entries that failed, and caches that were wrong.
 pub(crate) struct Shards {
     pub(crate) gained: Counter,
-    pub(crate) lost: Counter,
+    /// Temporal counts a shard that a node loses as closed and as removed, and alerts add up both.
+    lost: [Counter; 2],
     pub(crate) members_changed: Counter,
     pub(crate) apply_failures: Counter,
     pub(crate) cache_checks: Counter,
@@ -105,12 +125,20 @@ impl Shards {
     fn new() -> Self {
         Self {
             gained: counter!("sharditem_created_count", "service_name" => "history"),
-            lost: counter!("sharditem_removed_count", "service_name" => "history"),
+            lost: ["sharditem_removed_count", "shard_closed_count"]
+                .map(|name| counter!(name, "service_name" => "history")),
             members_changed: counter!("membership_changed_count", "service_name" => "history"),
             apply_failures: counter!("mainstay_apply_failures_total"),
             cache_checks: counter!("mainstay_leader_cache_checks_total"),
             cache_mismatches: counter!("mainstay_leader_cache_mismatches_total"),
             messages_below_mark: counter!("mainstay_messages_below_mark_total"),
+        }
+    }
+
+    /// Counts a group that this node no longer leads.
+    pub(crate) fn count_lost(&self) {
+        for counter in &self.lost {
+            counter.increment(1);
         }
     }
 }

@@ -7,35 +7,44 @@ use mainstay_api::record::VisibilityRecord;
 use mainstay_api::temporal::enums::v1::{
     CommandType, TimeoutType, WorkflowExecutionStatus as Status,
 };
-use mainstay_engine::{Note, ScheduleNote};
+use mainstay_engine::note::{ActivityEnd, Note, ScheduleNote, Subject};
 use metrics::{Counter, Histogram, counter, histogram};
 
+use super::activities::{self, Activities};
+use super::by_namespace::{NAMESPACES, NAMESPACES_TIMED};
+use super::by_queue::{ByQueue, SubjectLabels};
+use super::task_starts::TaskStarts;
+use super::workflow_tasks::WorkflowTasks;
 use super::{HandleCache, OTHER, Room};
 use crate::namespace_registry::Registry;
 
-/// How many namespaces and workflow types have labels of their own, and how many have histograms of their own.
-const NAMESPACES: usize = 100;
-const NAMESPACES_TIMED: usize = 20;
+/// How many workflow types have labels of their own, and how many have histograms of their own.
 const WORKFLOW_TYPES: usize = 200;
 const WORKFLOW_TYPES_TIMED: usize = 50;
 
 /// The metrics of what entities did: by namespace, by workflow type, and by type of command.
 pub(crate) struct Outcomes {
     namespaces: HandleCache<String, InNamespace>,
-    types: HandleCache<(String, String), OfType>,
+    closed_runs: ByQueue<ClosedRuns>,
+    run_latencies: ByQueue<Histogram>,
+    activities: Activities,
+    workflow_tasks: WorkflowTasks,
+    task_starts: TaskStarts,
     commands: HandleCache<CommandType, Counter>,
     namespaces_timed: Room,
-    types_timed: Room,
 }
 
 impl Default for Outcomes {
     fn default() -> Self {
         Self {
             namespaces: HandleCache::new(NAMESPACES),
-            types: HandleCache::new(WORKFLOW_TYPES),
+            closed_runs: ByQueue::new(WORKFLOW_TYPES),
+            run_latencies: ByQueue::new(WORKFLOW_TYPES_TIMED),
+            activities: Activities::default(),
+            workflow_tasks: WorkflowTasks::default(),
+            task_starts: TaskStarts::default(),
             commands: HandleCache::new(64),
             namespaces_timed: Room::new(NAMESPACES_TIMED),
-            types_timed: Room::new(WORKFLOW_TYPES_TIMED),
         }
     }
 }
@@ -81,7 +90,7 @@ impl InNamespace {
             transitions: histogram!("state_transition_count", &labels),
             history_count: histogram!("history_count", &labels),
             history_size: histogram!("history_size", &labels),
-            activity_timeouts: Timeouts::new("TimerActiveTaskActivityTimeout", namespace),
+            activity_timeouts: Timeouts::new(activities::TIMED_OUT, namespace),
             workflow_task_timeouts: Timeouts::new("TimerActiveTaskWorkflowTaskTimeout", namespace),
             acted: counter!("schedule_action_success", &schedules),
             action_delay: histogram!("schedule_action_delay", &delays),
@@ -126,36 +135,31 @@ impl Timeouts {
     }
 }
 
-/// The handles for the closed runs of one workflow type.
-struct OfType {
+/// The counters of the closed runs of one workflow type in one task queue.
+struct ClosedRuns {
     completed: Counter,
     failed: Counter,
     timed_out: Counter,
     terminated: Counter,
     canceled: Counter,
     continued: Counter,
-    latency: Histogram,
 }
 
-impl OfType {
-    /// Creates the metric handles of a workflow type. `histogram_label` is the type if it has a histogram of its own,
-    /// else [`OTHER`], which then replaces the namespace in the histogram's labels too.
-    fn new(namespace: &str, workflow_type: &str, histogram_label: &str) -> Self {
-        let labels = |namespace: &str, workflow_type: &str| {
-            [
-                ("operation", "CompletionStats".to_owned()),
-                ("namespace", namespace.to_owned()),
-                ("workflowType", workflow_type.to_owned()),
-                ("service_name", "history".to_owned()),
-            ]
-        };
-        let histogram_labels = if histogram_label == OTHER {
-            labels(OTHER, OTHER)
-        } else {
-            labels(namespace, histogram_label)
-        };
-        let labels = labels(namespace, workflow_type);
+/// The labels of closed runs. No namespace is passive here, as those of Temporal's standby clusters are.
+fn labels_of_runs(subject: SubjectLabels) -> [(&'static str, String); 6] {
+    [
+        ("operation", "CompletionStats".to_owned()),
+        ("namespace", subject.namespace),
+        ("workflowType", subject.workflow_type),
+        ("service_name", "history".to_owned()),
+        ("taskqueue", subject.task_queue),
+        ("namespace_state", "active".to_owned()),
+    ]
+}
 
+impl ClosedRuns {
+    fn new(subject: SubjectLabels) -> Self {
+        let labels = labels_of_runs(subject);
         Self {
             completed: counter!("workflow_success", &labels),
             failed: counter!("workflow_failed", &labels),
@@ -163,7 +167,6 @@ impl OfType {
             terminated: counter!("workflow_terminate", &labels),
             canceled: counter!("workflow_cancel", &labels),
             continued: counter!("workflow_continued_as_new", &labels),
-            latency: histogram!("workflow_schedule_to_close_latency", &histogram_labels),
         }
     }
 }
@@ -191,15 +194,14 @@ impl Outcomes {
 
         let seconds = row.close_ns.saturating_sub(row.start_ns).max(0) as f64 / 1e9;
         let status = row.status();
-        let key = (row.namespace_id, row.workflow_type);
-        let closed = self.types.get(&key, |key| match key {
-            Some((id, name)) => {
-                OfType::new(&label(registry, Some(id)), name, self.types_timed.own(name))
-            }
-            // The cache is full, so all further types share one set of series.
-            None => OfType::new(OTHER, OTHER, OTHER),
-        });
+        let subject = Subject {
+            namespace_id: row.namespace_id,
+            workflow_type: row.workflow_type,
+            activity_type: String::new(),
+            task_queue: row.task_queue,
+        };
 
+        let closed = self.closed_runs.get(registry, &subject, ClosedRuns::new);
         match status {
             Status::Completed => closed.completed.increment(1),
             Status::Failed => closed.failed.increment(1),
@@ -209,38 +211,48 @@ impl Outcomes {
             Status::ContinuedAsNew => closed.continued.increment(1),
             _ => {}
         }
-        closed.latency.record(seconds);
+
+        let latency = self.run_latencies.get(registry, &subject, |subject| {
+            histogram!(
+                "workflow_schedule_to_close_latency",
+                &labels_of_runs(subject)
+            )
+        });
+        latency.record(seconds);
     }
 
     /// Counts an event that no row shows.
-    pub(crate) fn noted(&self, registry: &Registry, note: &Note) {
+    pub(crate) fn noted(&self, registry: &Registry, note: Note) {
         match note {
-            Note::ActivityTimedOut { namespace_id, kind } => {
-                self.namespace(registry, namespace_id)
-                    .activity_timeouts
-                    .count(*kind);
+            Note::TaskStarted(started) => self.task_starts.started(registry, *started),
+            Note::WorkflowTaskEnded(ended) => self.workflow_tasks.ended(registry, &ended),
+            Note::ActivityEnded(ended) => {
+                self.activities.ended(registry, &ended);
+                if let ActivityEnd::TimedOut { kind, .. } = ended.end {
+                    self.namespace(registry, &ended.subject.namespace_id)
+                        .activity_timeouts
+                        .count(kind);
+                }
             }
             Note::WorkflowTaskTimedOut { namespace_id, kind } => {
-                self.namespace(registry, namespace_id)
+                self.namespace(registry, &namespace_id)
                     .workflow_task_timeouts
-                    .count(*kind);
+                    .count(kind);
             }
             Note::Schedule { namespace_id, what } => {
-                let namespace = self.namespace(registry, namespace_id);
+                let namespace = self.namespace(registry, &namespace_id);
                 match what {
                     ScheduleNote::Acted { delay_ns } => {
                         namespace.acted.increment(1);
-                        namespace
-                            .action_delay
-                            .record((*delay_ns).max(0) as f64 / 1e9);
+                        namespace.action_delay.record(delay_ns.max(0) as f64 / 1e9);
                     }
                     ScheduleNote::ActionFailed => namespace.action_errors.increment(1),
                     ScheduleNote::MissedCatchupWindow => namespace.missed.increment(1),
                     ScheduleNote::BufferOverrun => namespace.overruns.increment(1),
                 }
             }
-            // These two are not outcomes, and the caller handles them.
-            Note::AttemptUnwanted { .. } | Note::MessageBelowMark { .. } => {}
+            // The caller handles these.
+            Note::RunEnded(_) | Note::AttemptUnwanted { .. } | Note::MessageBelowMark { .. } => {}
         }
     }
 

@@ -1,25 +1,57 @@
 //! Counts what a shard's leader does later and by itself: timers that fire, and messages that are delivered. Temporal's
 //! `task_*` family.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::record::entity_message::Body;
 use mainstay_api::record::timer_row::Kind;
 use metrics::{Counter, Histogram, counter, histogram};
 
-use super::HandleCache;
+use super::by_namespace::{ByNamespace, NamespaceLabel};
+use crate::namespace_registry::Registry;
 
-/// The metrics of a leader's timers and messages, by operation.
-pub(crate) struct Tasks(HandleCache<&'static str, Task>);
+/// The metrics of a leader's timers and messages, by namespace and operation.
+pub(crate) struct Tasks {
+    tasks: ByNamespace<&'static str, Task>,
+    timer_lag: Histogram,
+}
 
 impl Default for Tasks {
     fn default() -> Self {
-        Self(HandleCache::new(64))
+        let labels = [
+            ("operation", "ShardInfo"),
+            ("service_name", "history"),
+            ("task_category", "timer"),
+        ];
+        Self {
+            tasks: ByNamespace::default(),
+            timer_lag: histogram!("shardinfo_scheduled_queue_lag", &labels),
+        }
     }
 }
 
-/// The handles for the tasks of one operation.
-struct Task {
+impl Tasks {
+    /// The handles for the tasks of an operation in a namespace.
+    pub(crate) fn of(
+        &self,
+        registry: &Registry,
+        namespace_id: &str,
+        operation: &'static str,
+    ) -> Arc<Task> {
+        self.tasks.get(registry, namespace_id, &operation, |label| {
+            Task::new(operation, label)
+        })
+    }
+
+    /// Records for how long the oldest timer of a shard has been due, when its leader tries to fire it.
+    pub(crate) fn timers_lag(&self, lag: Duration) {
+        self.timer_lag.record(lag.as_secs_f64());
+    }
+}
+
+/// The handles for the tasks of one operation in one namespace.
+pub(crate) struct Task {
     requests: Counter,
     errors: Counter,
     attempts: Histogram,
@@ -31,42 +63,42 @@ struct Task {
 }
 
 impl Task {
-    fn new(operation: &'static str) -> Self {
-        let labels = [("operation", operation), ("service_name", "history")];
+    fn new(operation: &str, namespace: &NamespaceLabel) -> Self {
+        let labels = |namespace: &str| {
+            [
+                ("operation", operation.to_owned()),
+                ("service_name", "history".to_owned()),
+                ("namespace", namespace.to_owned()),
+            ]
+        };
+        let histogram_labels = labels(&namespace.of_histograms);
+        let labels = labels(&namespace.of_counters);
+
         Self {
             requests: counter!("task_requests", &labels),
             errors: counter!("task_errors", &labels),
-            attempts: histogram!("task_attempt", &labels),
-            latency: histogram!("task_latency", &labels),
-            processing: histogram!("task_latency_processing", &labels),
-            queue: histogram!("task_latency_queue", &labels),
+            attempts: histogram!("task_attempt", &histogram_labels),
+            latency: histogram!("task_latency", &histogram_labels),
+            processing: histogram!("task_latency_processing", &histogram_labels),
+            queue: histogram!("task_latency_queue", &histogram_labels),
         }
     }
-}
 
-impl Tasks {
     /// Counts a task that is done. `since_due` is how long it has been due, if that is known.
-    pub(crate) fn done(
-        &self,
-        operation: &'static str,
-        took: Duration,
-        since_due: Option<Duration>,
-    ) {
-        let task = self.0.get(&operation, |_| Task::new(operation));
-        task.requests.increment(1);
-        task.attempts.record(1.0);
-        task.latency.record(took.as_secs_f64());
-        task.processing.record(took.as_secs_f64());
+    pub(crate) fn done(&self, took: Duration, since_due: Option<Duration>) {
+        self.requests.increment(1);
+        self.attempts.record(1.0);
+        self.latency.record(took.as_secs_f64());
+        self.processing.record(took.as_secs_f64());
         if let Some(since_due) = since_due {
-            task.queue.record(since_due.as_secs_f64());
+            self.queue.record(since_due.as_secs_f64());
         }
     }
 
     /// Counts an attempt that failed and will be retried.
-    pub(crate) fn failed(&self, operation: &'static str) {
-        let task = self.0.get(&operation, |_| Task::new(operation));
-        task.requests.increment(1);
-        task.errors.increment(1);
+    pub(crate) fn failed(&self) {
+        self.requests.increment(1);
+        self.errors.increment(1);
     }
 }
 

@@ -18,7 +18,7 @@ use mainstay_nexus::header;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use prost::Message;
 
-use crate::metrics::{Role, SHARED_NAME, span};
+use crate::metrics::{HandlerCall, Role, SHARED_NAME, span};
 use crate::node::Node;
 use crate::routing::queue_calls::OWNER_CALL_TIMEOUT;
 use crate::routing::{command_gate, leader_calls};
@@ -93,6 +93,23 @@ pub(crate) async fn dispatch_inbound<R: Runtime>(
 
 /// Has a worker handle a request. None if no worker replies in time.
 pub(super) async fn dispatch<R: Runtime>(
+    node: &Node<R>,
+    queue: QueueKey,
+    request: Request,
+    timeout: Duration,
+) -> Option<Reply> {
+    let call = HandlerCall::of(&queue.namespace_id, &request);
+    let begun = R::Instant::now();
+    let reply = offer_and_wait(node, queue, request, timeout).await;
+
+    let took = R::Instant::now() - begun;
+    let handlers = &node.state().meter.nexus_handlers;
+    handlers.ended(&node.state().registry, call, reply.as_ref(), took);
+    reply
+}
+
+/// Offers a request in its task queue, and waits for the reply of a worker.
+async fn offer_and_wait<R: Runtime>(
     node: &Node<R>,
     queue: QueueKey,
     mut request: Request,

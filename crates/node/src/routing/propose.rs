@@ -374,7 +374,8 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
     } else {
         subject(&command)
     };
-    let measured = node.state().meter.commands.begin::<R>(command.op.as_ref());
+    let commands = &node.state().meter.commands;
+    let measured = commands.begin::<R>(&node.state().registry, &command);
     let is_new_work = OpSpec::of(command.op.as_ref()).is_new_work;
 
     let term = proposal.term;

@@ -7,12 +7,12 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use mainstay_frontend::SERVER_VERSION;
 use mainstay_http::{Bounds, Socket, serve_with};
 use mainstay_node::{Node, Service};
 use mainstay_node_tokio::Router;
-use mainstay_ops::{Admission, Check, Host, Readiness, Recorder, Version};
+use mainstay_ops::{Admission, Check, Host, LabelStyle, Readiness, Recorder, Version};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_shard::METADATA_GROUP;
@@ -52,9 +52,31 @@ pub struct OpsFlags {
     /// port for start-dev, disabled for start.
     #[arg(long, value_name = "PORT")]
     pub metrics_port: Option<u16>,
+    /// How label values are written in the metrics that have Temporal's names.
+    #[arg(long, value_enum, value_name = "STYLE", default_value_t)]
+    pub metrics_labels: MetricsLabels,
+}
+
+/// The values of `--metrics-labels`.
+#[derive(Clone, Copy, Debug, Default, ValueEnum)]
+pub enum MetricsLabels {
+    /// Names stay as they are.
+    #[default]
+    Mainstay,
+    /// As Temporal's default exporter writes them: night-jobs becomes night_jobs.
+    #[allow(clippy::doc_markdown)]
+    Temporal,
 }
 
 impl OpsFlags {
+    /// How the labels of metrics are written.
+    pub fn label_style(&self) -> LabelStyle {
+        match self.metrics_labels {
+            MetricsLabels::Mainstay => LabelStyle::Mainstay,
+            MetricsLabels::Temporal => LabelStyle::Temporal,
+        }
+    }
+
     /// Where `start-dev` listens.
     pub fn dev(&self, ip: IpAddr) -> Option<SocketAddr> {
         Some(SocketAddr::new(ip, self.metrics_port.unwrap_or(0)))
@@ -77,6 +99,7 @@ impl Ops {
     /// Installs the metrics recorder and starts serving. Metrics from before this call are lost, so call it early.
     pub async fn open(
         listen: SocketAddr,
+        labels: LabelStyle,
         connections: usize,
         port: Port,
         requires_auth: bool,
@@ -87,7 +110,7 @@ impl Ops {
             .map_err(|error| not_bound(listen, error))?;
         let address = socket.local_address().map_err(ServeError::LocalAddress)?;
 
-        let recorder = mainstay_ops::install(is_unprintable)
+        let recorder = mainstay_ops::install(labels, is_unprintable)
             .map_err(|reason| ServeError::Recorder { reason })?;
         let probes = Arc::new(Probes {
             requires_auth,

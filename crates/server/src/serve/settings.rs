@@ -117,6 +117,7 @@ pub struct Settings {
     pub log: LogSettings,
     /// Where metrics and probes are served, if they are.
     pub ops: Option<SocketAddr>,
+    pub metrics_labels: mainstay_ops::LabelStyle,
     /// None for a single-node server.
     pub cluster: Option<ClusterSettings>,
     pub stop_with_stdin: bool,
@@ -236,6 +237,7 @@ impl Settings {
             )),
             nexus_client: flags.nexus.client()?,
             ops: flags.ops.dev(listen.ip()),
+            metrics_labels: flags.ops.label_style(),
             data: flags.db_filename,
             shards: DEV_SHARDS,
             scaling: scaling(),
@@ -314,6 +316,7 @@ impl Settings {
             http: HttpSettings::start(flags.http, listen.ip(), advertised),
             nexus_client: flags.nexus.client()?,
             ops: flags.ops.start(listen.ip()),
+            metrics_labels: flags.ops.label_style(),
             data: Some(flags.data_dir),
             shards: flags
                 .new

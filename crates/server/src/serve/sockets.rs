@@ -85,6 +85,7 @@ impl Sockets {
             Some(listen) => Some(
                 Ops::open(
                     listen,
+                    settings.metrics_labels,
                     limits.ops,
                     ports.ops.clone(),
                     settings.requires_auth,

@@ -33,6 +33,11 @@ const EQUATIONS: &[&str] = &[
     "callback_outbound_requests == #callback_outbound_latency",
     "schedule_action_success == #schedule_action_delay",
     "sharditem_created_count == sharditem_removed_count + mainstay_raft_leader",
+    "sharditem_removed_count == shard_closed_count",
+    "nexus_requests == #nexus_latency",
+    "persistence_errors == persistence_error_with_type",
+    "#activity_start_to_close_latency == #activity_end_to_end_latency",
+    "workflow_tasks_completed == complete_workflow_task_sticky_enabled_count + complete_workflow_task_sticky_disabled_count",
     "mainstay_raft_leader == numshards_gauge + mainstay_raft_leader,group=0",
     "mainstay_raft_proposals_total == #mainstay_raft_proposal_latency_seconds + mainstay_raft_proposal_errors_total",
     "mainstay_log_fsyncs_total == #mainstay_log_batch_operations == #mainstay_log_batch_bytes == #mainstay_log_sync_latency_seconds",
@@ -50,6 +55,16 @@ const INEQUALITIES: &[&str] = &[
     "#service_latency,service_name=history <= persistence_requests",
     "mainstay_raft_proposals_total <= mainstay_raft_proposed_bytes_total",
     "mainstay_peer_writes_total <= mainstay_peer_sent_frames_total <= mainstay_peer_sent_bytes_total",
+    // A leader counts only the entries that it has proposed itself. A follower that counted, or a replay, would break these.
+    "activity_success <= service_requests,service_name=history,operation=RespondActivityTaskCompleted",
+    "activity_fail <= activity_task_fail <= service_requests,service_name=history,operation=RespondActivityTaskFailed",
+    "failed_workflow_tasks,operation=RespondWorkflowTaskFailed \
+     <= service_requests,service_name=history,operation=RespondWorkflowTaskFailed",
+    "workflow_tasks_completed + failed_workflow_tasks,operation=RespondWorkflowTaskCompleted \
+     <= service_requests,service_name=history,operation=RespondWorkflowTaskCompleted",
+    "activity_timeout <= activity_task_timeout",
+    "#activity_start_to_close_latency <= activity_success + activity_task_fail + activity_cancel",
+    "#activity_schedule_to_close_latency <= activity_success + activity_fail + activity_timeout + activity_cancel",
 ];
 
 /// The selectors, separated by spaces, that must be 0 in a cluster without clients and workers.
@@ -85,6 +100,13 @@ const EVENTS: [(EventType, &str); 11] = [
         EventType::ActivityTaskScheduled,
         "command,commandType=ScheduleActivityTask",
     ),
+];
+/// Events that are counted one by one, and the metric that counts each.
+const TASK_EVENTS: [(EventType, &str); 4] = [
+    (EventType::ActivityTaskCompleted, "activity_success"),
+    (EventType::ActivityTaskFailed, "activity_fail"),
+    (EventType::ActivityTaskTimedOut, "activity_timeout"),
+    (EventType::WorkflowTaskCompleted, "workflow_tasks_completed"),
 ];
 const TIMEOUTS: &str = "schedule_to_start_timeout + start_to_close_timeout + schedule_to_close_timeout + heartbeat_timeout";
 
@@ -326,6 +348,27 @@ fn check_answers(scrape: &Scrape) {
     }
 }
 
+/// Checks that each end of an activity or workflow task in the histories is counted. [`INEQUALITIES`] has the upper
+/// bounds, so in a calm run whose calls all succeed, the counts are exact.
+fn check_task_events(runs: &[Run], scrape: &Scrape) {
+    // A reset copies events.
+    let events = runs
+        .iter()
+        .filter(|run| run.reset.is_none())
+        .flat_map(|run| &run.events);
+
+    for (kind, selector) in TASK_EVENTS {
+        let of_kind = events.clone().filter(|event| event.event_type() == kind);
+        let expected = of_kind.count();
+        let got = scrape.sum(selector) as usize;
+        ensure(got >= expected, Invariant::MetricsAreTrue, || {
+            format!(
+                "histories of {NAMESPACE} have {kind:?} {expected} times, and {selector} is {got}"
+            )
+        });
+    }
+}
+
 /// Checks that the metrics count the events in the histories. Only a leader counts, so the check is skipped if any
 /// group has changed its leader.
 pub fn check_events(runs: &[Run], groups: u32) {
@@ -335,6 +378,7 @@ pub fn check_events(runs: &[Run], groups: u32) {
     }
 
     sometimes!("metrics: compared with histories");
+    check_task_events(runs, &scrape);
 
     // The call counts the commands of a workflow task, and they may be applied after it has ended.
     let ended_by = |name| {

@@ -27,6 +27,12 @@ use crate::tasks::activities::{claims, inputs};
 pub(crate) trait Home {
     fn run_id(&self) -> &str;
 
+    /// The workflow's type, for metrics. The default is Temporal's label for an activity without a workflow.
+    #[allow(clippy::unnecessary_literal_bound)]
+    fn workflow_type(&self) -> &str {
+        "__temporal_standalone_activity__"
+    }
+
     /// Whether none of its activities may be dispatched.
     fn pauses_dispatch(&self) -> bool {
         false

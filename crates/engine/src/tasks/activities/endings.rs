@@ -11,12 +11,14 @@ use mainstay_api::temporal::failure::v1::{
 use mainstay_base::{features, sometimes};
 use prost::Message;
 
+use crate::Error;
 use crate::failures::{self, KEPT_SIZE_MAX};
+use crate::note::ActivityEnd;
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::attempts::{Home, arm, close_deadline_ns, dispatch, is_standalone};
 use crate::tasks::activities::claims;
+use crate::tasks::measured;
 use crate::tasks::retry::{self, Decision};
-use crate::{Error, Note};
 
 const NO_TIME_FOR_RETRY: &str = "Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying";
 
@@ -46,7 +48,11 @@ pub(crate) fn fail(
     activity: &mut ActivityRecord,
     failure: Failure,
 ) -> Option<FinalFailure> {
-    let mut state = match decide_retry(tx, activity, &failure) {
+    let decision = decide_retry(tx, activity, &failure);
+    let is_final = matches!(decision, Decision::Stop(_));
+    measured::activity_ended(tx, home, activity, ActivityEnd::Failed { is_final });
+
+    let mut state = match decision {
         Decision::Retry(backoff_ns) => {
             activity.last_attempt_complete_ns = tx.now();
             prepare_retry(tx, home, activity, failure, backoff_ns);
@@ -103,8 +109,6 @@ pub(crate) fn time_out(
         kind == TimeoutType::Heartbeat,
         "activity: heartbeat time-out"
     );
-    let namespace_id = tx.entity.namespace_id.clone();
-    tx.notes.push(Note::ActivityTimedOut { namespace_id, kind });
 
     let mut failure = timeout_failure(kind, activity);
     if lapse == Lapse::LostWorker {
@@ -113,24 +117,26 @@ pub(crate) fn time_out(
             .push_str(": its worker has stopped sending heartbeats");
     }
 
-    let state = if is_timeout_of_attempt(kind) {
+    let decision = if is_timeout_of_attempt(kind) {
         if is_standalone(activity) {
             activity.last_attempt_complete_ns = tx.now();
         }
-        match decide_retry(tx, activity, &failure) {
-            Decision::Retry(backoff_ns) => {
-                prepare_retry(tx, home, activity, without_heartbeat(failure), backoff_ns);
-                return None;
-            }
-            Decision::Stop(state) => state,
-        }
+        decide_retry(tx, activity, &failure)
     } else if activity.cancel_requested && tx.has(features::FAITHFUL_TIMEOUTS) {
-        RetryState::CancelRequested
+        Decision::Stop(RetryState::CancelRequested)
     } else {
-        RetryState::Timeout
+        Decision::Stop(RetryState::Timeout)
     };
+    let is_final = matches!(decision, Decision::Stop(_));
+    measured::activity_ended(tx, home, activity, ActivityEnd::TimedOut { kind, is_final });
 
-    Some(final_timeout(activity, kind, failure, state))
+    match decision {
+        Decision::Retry(backoff_ns) => {
+            prepare_retry(tx, home, activity, without_heartbeat(failure), backoff_ns);
+            None
+        }
+        Decision::Stop(state) => Some(final_timeout(activity, kind, failure, state)),
+    }
 }
 
 /// Whether a timeout ends only the running attempt, so that the activity may be retried.

@@ -21,6 +21,7 @@ use mainstay_api::temporal::history::v1::{
 use mainstay_api::temporal::workflowservice::v1::RecordActivityTaskHeartbeatResponse;
 use mainstay_base::{features, sometimes};
 
+use crate::note::ActivityEnd;
 use crate::rules;
 use crate::state::convert::{encoded, nanos, or_default};
 use crate::state::early_limits;
@@ -37,12 +38,16 @@ use crate::tasks::activities::claims::{self, Taker};
 use crate::tasks::activities::endings::{self, FinalFailure, Lapse};
 use crate::tasks::activities::{failure_count, inputs, workflow_rules};
 use crate::tasks::activity_operations::show_paused;
-use crate::tasks::workflow_task;
+use crate::tasks::{measured, workflow_task};
 use crate::{ApplyResult, Error, empty, reply_of};
 
 impl Home for Run {
     fn run_id(&self) -> &str {
         &self.record.run_id
+    }
+
+    fn workflow_type(&self) -> &str {
+        &self.record.workflow_type
     }
 
     fn pauses_dispatch(&self) -> bool {
@@ -236,6 +241,7 @@ pub(crate) fn start_polled(
         instance_key: &poll.worker_instance_key,
         control_queue: &poll.worker_control_task_queue,
     };
+    measured::activity_started(tx, &activity);
     let request_id = &command.poll_request_id;
     let started = start(tx, &run, &mut activity, &poll.identity, request_id, taker)?;
     run.save(tx);
@@ -456,6 +462,7 @@ pub(crate) fn complete(
     command: &log::CompleteActivity,
 ) -> ApplyResult<Reply> {
     let (mut run, activity) = load_target(tx, command.target.as_ref())?;
+    measured::activity_ended(tx, &run, &activity, ActivityEnd::Completed);
 
     let closer = Closer {
         identity: &command.identity,
@@ -503,6 +510,7 @@ pub(crate) fn cancel(
         return Err(endings::not_asked_to_cancel().into());
     }
     sometimes!("activity: cancellation confirmed by the worker");
+    measured::activity_ended(tx, &run, &activity, ActivityEnd::Canceled);
 
     let closer = Closer {
         identity: &command.identity,

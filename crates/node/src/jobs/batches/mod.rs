@@ -106,11 +106,14 @@ async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
                 let command = Command {
                     namespace_id: namespace.id.clone(),
                     workflow_id: entity.workflow_id.clone(),
-                    op: Some(Op::AdvanceBatch(report)),
+                    op: Some(Op::AdvanceBatch(report.clone())),
                     ..Command::default()
                 };
                 match command_entry::run(node, command).await {
-                    Ok(_) => {}
+                    Ok(_) => {
+                        let batches = &node.state().meter.batches;
+                        batches.advanced(&node.state().registry, &namespace.id, &report);
+                    }
                     // Another node has reported first, or the job has ended or is gone.
                     Err(Error::FailedPrecondition(_) | Error::NotFound(_)) => return,
                     Err(_) => node.sleep(RETRY_AFTER.get()).await,

@@ -18,15 +18,27 @@ impl NodeState {
         let Some(mut locked) = self.lock_group(group) else {
             return;
         };
+
+        // A closed run is counted only in the entry that ends it, and once, however often its record is written.
+        let mut uncounted: Vec<RunId> = effects.iter().filter_map(ended_run).collect();
         for effect in effects {
-            locked.carry_out(effect, now);
+            locked.carry_out(effect, &mut uncounted, now);
         }
+    }
+}
+
+/// The run whose end an effect notes.
+fn ended_run(effect: &Effect) -> Option<RunId> {
+    match effect {
+        Effect::Noted(Note::RunEnded(run)) => Some(*run),
+        _ => None,
     }
 }
 
 impl LockedGroup<'_> {
     /// Carries out one effect. The order of the arms matters: the later ones are reached only by a leader.
-    fn carry_out(&mut self, effect: Effect, now: Timestamp) {
+    /// `uncounted` has the runs that the entry has ended, until they are counted.
+    fn carry_out(&mut self, effect: Effect, uncounted: &mut Vec<RunId>, now: Timestamp) {
         let Self {
             node, group, state, ..
         } = *self;
@@ -126,7 +138,7 @@ impl LockedGroup<'_> {
                 node.close_watchers.wake(entity.clone(), run);
                 self.run_changed(entity, run);
             }
-            Effect::RunClosed(row) => self.run_closed(*row),
+            Effect::RunClosed(row) => self.run_closed(*row, uncounted),
             Effect::BatchChanged => node.batches.wake(group),
             Effect::Noted(note) => self.noted(note),
         }
@@ -171,17 +183,23 @@ impl LockedGroup<'_> {
         node.watchers.wake(entity, run);
     }
 
-    /// Wakes the calls that wait for the result of a run, and counts its outcome.
-    fn run_closed(&self, row: VisibilityRecord) {
+    /// Wakes the calls that wait for the result of a run, and counts its outcome if the run is among the `uncounted`.
+    fn run_closed(&self, row: VisibilityRecord, uncounted: &mut Vec<RunId>) {
         let node = self.node;
-        if let Ok(run) = row.run_id.parse() {
-            let entity = EntityKey {
-                namespace_id: row.namespace_id.clone(),
-                workflow_id: row.workflow_id.clone(),
-            };
-            node.close_watchers.wake(entity, run);
+        let Ok(run) = row.run_id.parse() else {
+            return;
+        };
+
+        let entity = EntityKey {
+            namespace_id: row.namespace_id.clone(),
+            workflow_id: row.workflow_id.clone(),
+        };
+        node.close_watchers.wake(entity, run);
+
+        if let Some(at) = uncounted.iter().position(|ended| *ended == run) {
+            uncounted.swap_remove(at);
+            node.meter.outcomes.closed(&node.registry, row);
         }
-        node.meter.outcomes.closed(&node.registry, row);
     }
 
     /// Acts on a note of the engine. Most notes are only counted.
@@ -208,7 +226,7 @@ impl LockedGroup<'_> {
                     "a low-water mark had passed a waiting message, which is sent again; please report this as a bug"
                 );
             }
-            counted => node.meter.outcomes.noted(&node.registry, &counted),
+            counted => node.meter.outcomes.noted(&node.registry, counted),
         }
     }
 }

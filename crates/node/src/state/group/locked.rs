@@ -138,7 +138,7 @@ impl LockedGroup<'_> {
         state.leadership_changed.notify_waiters();
         match (has_led, leads) {
             (false, true) => node.meter.shards.gained.increment(1),
-            (true, false) => node.meter.shards.lost.increment(1),
+            (true, false) => node.meter.shards.count_lost(),
             _ => {}
         }
 

@@ -13,7 +13,7 @@ use mainstay_backup::standby::StandbyStatus;
 use mainstay_base::sync::lock;
 use mainstay_frontend::SERVER_VERSION;
 use mainstay_http::Socket;
-use mainstay_ops::{Check, Host, Readiness, Version};
+use mainstay_ops::{Check, Host, LabelStyle, Readiness, Version};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
@@ -124,7 +124,7 @@ async fn serve_probes(
     let socket = Socket::bind(address, Port::Plain)
         .await
         .map_err(|error| not_bound(address, error))?;
-    let recorder = mainstay_ops::install(is_unprintable)
+    let recorder = mainstay_ops::install(LabelStyle::default(), is_unprintable)
         .map_err(|reason| StandbyCommandError::Metrics { reason })?;
 
     let serving = ops::run(socket, CONNECTIONS_MAX, recorder, probes.clone());

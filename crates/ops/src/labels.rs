@@ -1,0 +1,245 @@
+//! Writes the labels of series in one of two styles, as their handles are created.
+//!
+//! Series whose labels become equal get the same handle of the exporter. So counters, histograms and gauges that are
+//! incremented add up by themselves, and a sample costs the same in either style. Only gauges that are set need merging.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use metrics::{
+    Counter, Gauge, GaugeFn, Histogram, Key, KeyName, Label, Metadata, Recorder, SharedString, Unit,
+};
+
+use crate::metric::Origin;
+
+/// How the values of labels are written in the metrics that have Temporal's names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LabelStyle {
+    /// Names are written as they are, and the requests of the role `history` have the namespace `all`.
+    #[default]
+    Mainstay,
+    /// As tally, Temporal's default exporter, writes them: see [`sanitized`].
+    Temporal,
+}
+
+/// Combines the values of two gauges that have become one.
+type Merge = fn(f64, f64) -> f64;
+
+/// The gauges with Temporal's names that are set, and that have names of users in their labels.
+const MERGED_GAUGES: [(&str, Merge); 2] = [
+    ("approximate_backlog_count", |sum, count| sum + count),
+    ("approximate_backlog_age_seconds", f64::max),
+];
+
+/// A recorder that rewrites labels, and leaves all else to the exporter.
+pub(crate) struct Styled<R> {
+    exporter: R,
+    style: LabelStyle,
+    /// By the key that is exported.
+    merged: Mutex<BTreeMap<Key, Arc<MergedGauge>>>,
+}
+
+impl<R> Styled<R> {
+    pub(crate) fn new(exporter: R, style: LabelStyle) -> Self {
+        Self {
+            exporter,
+            style,
+            merged: Mutex::default(),
+        }
+    }
+
+    /// The key under which a series is exported.
+    fn exported(&self, key: &Key) -> Key {
+        match self.style {
+            LabelStyle::Temporal if Origin::of(key.name()) == Origin::Temporal => {
+                relabelled(key, |label| sanitized(label.value()))
+            }
+            // Queries that select these series by `all`, or that add up a namespace over all roles, must keep their results.
+            LabelStyle::Mainstay if is_request_of_history(key) => {
+                relabelled(key, |label| match label.key() {
+                    "namespace" => "all".to_owned(),
+                    _ => label.value().to_owned(),
+                })
+            }
+            _ => key.clone(),
+        }
+    }
+}
+
+/// Replaces each character other than an ASCII letter or digit by one underscore.
+fn sanitized(value: &str) -> String {
+    value
+        .chars()
+        .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
+        .collect()
+}
+
+fn is_request_of_history(key: &Key) -> bool {
+    let is_history = |label: &Label| label.key() == "service_name" && label.value() == "history";
+    key.name().starts_with("service_") && key.labels().any(is_history)
+}
+
+/// The key with other values for its labels.
+fn relabelled(key: &Key, value_of: impl Fn(&Label) -> String) -> Key {
+    let labels: Vec<Label> = key
+        .labels()
+        .map(|label| Label::new(label.key().to_owned(), value_of(label)))
+        .collect();
+    Key::from_parts(key.name().to_owned(), labels)
+}
+
+/// Locks a map, which no panic can leave half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<R: Recorder> Recorder for Styled<R> {
+    fn describe_counter(&self, name: KeyName, unit: Option<Unit>, help: SharedString) {
+        self.exporter.describe_counter(name, unit, help);
+    }
+
+    fn describe_gauge(&self, name: KeyName, unit: Option<Unit>, help: SharedString) {
+        self.exporter.describe_gauge(name, unit, help);
+    }
+
+    fn describe_histogram(&self, name: KeyName, unit: Option<Unit>, help: SharedString) {
+        self.exporter.describe_histogram(name, unit, help);
+    }
+
+    fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
+        self.exporter
+            .register_counter(&self.exported(key), metadata)
+    }
+
+    fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
+        self.exporter
+            .register_histogram(&self.exported(key), metadata)
+    }
+
+    fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
+        let exported_key = self.exported(key);
+        let exported = self.exporter.register_gauge(&exported_key, metadata);
+
+        let rule = MERGED_GAUGES.iter().find(|(name, _)| *name == key.name());
+        let (LabelStyle::Temporal, Some(&(_, merge))) = (self.style, rule) else {
+            return exported;
+        };
+
+        let mut merged = lock(&self.merged);
+        let whole = merged.entry(exported_key).or_insert_with(|| {
+            Arc::new(MergedGauge {
+                exported,
+                merge,
+                parts: Mutex::default(),
+            })
+        });
+        Gauge::from_arc(Arc::new(GaugePart {
+            whole: Arc::clone(whole),
+            key: key.clone(),
+        }))
+    }
+}
+
+/// One exported gauge, and the values of those that it stands for.
+struct MergedGauge {
+    exported: Gauge,
+    merge: Merge,
+    parts: Mutex<BTreeMap<Key, f64>>,
+}
+
+/// A gauge as the server sets it.
+struct GaugePart {
+    whole: Arc<MergedGauge>,
+    key: Key,
+}
+
+impl GaugePart {
+    fn change(&self, change: impl FnOnce(f64) -> f64) {
+        let mut parts = lock(&self.whole.parts);
+        let value = parts.entry(self.key.clone()).or_default();
+        *value = change(*value);
+
+        let merged = parts.values().copied().reduce(self.whole.merge);
+        self.whole.exported.set(merged.unwrap_or_default());
+    }
+}
+
+impl GaugeFn for GaugePart {
+    fn increment(&self, by: f64) {
+        self.change(|value| value + by);
+    }
+
+    fn decrement(&self, by: f64) {
+        self.change(|value| value - by);
+    }
+
+    fn set(&self, value: f64) {
+        self.change(|_| value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metrics::{counter, gauge, with_local_recorder};
+    use metrics_exporter_prometheus::PrometheusBuilder;
+
+    use super::*;
+    use crate::registry::{Kind, METRICS};
+
+    /// The sorted samples that a recorder of this style exports after `record`.
+    fn samples(style: LabelStyle, record: impl FnOnce()) -> Vec<String> {
+        let exporter = PrometheusBuilder::new().build_recorder();
+        let handle = exporter.handle();
+        with_local_recorder(&Styled::new(exporter, style), record);
+
+        let page = handle.render();
+        let is_sample = |line: &&str| !line.is_empty() && !line.starts_with('#');
+        let mut samples: Vec<_> = page.lines().filter(is_sample).map(str::to_owned).collect();
+        samples.sort();
+        samples
+    }
+
+    #[test]
+    fn each_other_character_becomes_one_underscore() {
+        assert_eq!(sanitized("night-jobs"), "night_jobs");
+        assert_eq!(sanitized("a.B::c_9"), "a_B__c_9");
+        assert_eq!(sanitized("größe 夜"), "gr__e__");
+    }
+
+    #[test]
+    fn names_that_become_one_are_merged() {
+        let record = || {
+            for (queue, value) in [("a-b", 9), ("a_b", 2), ("a.b", 4), ("a-b", 1)] {
+                counter!("poll_success", "taskqueue" => queue).increment(1);
+                gauge!("approximate_backlog_count", "taskqueue" => queue).set(value);
+                gauge!("approximate_backlog_age_seconds", "taskqueue" => queue).set(value);
+            }
+            gauge!("mainstay_task_queue_paused", "taskqueue" => "a-b").set(1);
+        };
+
+        assert_eq!(
+            samples(LabelStyle::Temporal, record),
+            [
+                r#"approximate_backlog_age_seconds{taskqueue="a_b"} 4"#,
+                r#"approximate_backlog_count{taskqueue="a_b"} 7"#,
+                r#"mainstay_task_queue_paused{taskqueue="a-b"} 1"#,
+                r#"poll_success{taskqueue="a_b"} 4"#,
+            ]
+        );
+        assert_eq!(samples(LabelStyle::Mainstay, record).len(), 10);
+    }
+
+    #[test]
+    fn every_gauge_with_names_of_users_can_be_merged() {
+        let named: Vec<_> = METRICS
+            .iter()
+            .filter(|metric| metric.origin() == Origin::Temporal && metric.kind == Kind::Gauge)
+            .filter(|metric| metric.labels.contains(&"namespace"))
+            .map(|metric| metric.name)
+            .filter(|name| MERGED_GAUGES.iter().all(|(merged, _)| merged != name))
+            .collect();
+
+        // This one is only incremented and decremented.
+        assert_eq!(named, ["service_pending_requests"]);
+    }
+}
