@@ -35,6 +35,10 @@ pub use pb::temporal::api as temporal;
 /// The key under which a search attribute's metadata has its registered type, if the client has given another one as `type`.
 pub const INDEXED_TYPE: &str = "mainstayIndexedType";
 
+/// A call with this header finds only runs that the cluster holds. The requests to describe a run and to read it backwards have no
+/// field `skip_archival`.
+pub const SKIP_ARCHIVAL_HEADER: &str = "mainstay-skip-archival";
+
 /// The encoded `FileDescriptorSet` of everything served, for gRPC reflection and for tables made from descriptors.
 pub const DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/reflection.bin"));
 

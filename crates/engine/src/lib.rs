@@ -57,6 +57,7 @@ pub use tasks::activities::claims::{is_claim, not_permitted};
 pub use tasks::activities::inputs::row as activity_input_row;
 pub use tasks::speculative;
 pub use tasks::workflow_task::{is_gone as is_task_gone, unwritten};
+pub use workflow::archived::describe_archived;
 pub use workflow::close_attempt::{Call, closing, remembers, subject};
 pub use workflow::copy::{check as check_copy, check_under as check_copy_under};
 pub use workflow::describe::describe;

@@ -8,10 +8,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use mainstay_api::SKIP_ARCHIVAL_HEADER;
 use mainstay_api::grpc::Frame;
 use mainstay_base::sync::lock;
 use mainstay_base::{Backoff, Knob};
 use prost::Message;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
 use crate::methods::{Method, PagedMethod};
@@ -123,6 +125,11 @@ impl Server {
                     .metadata_mut()
                     .insert("temporal-namespace", namespace);
             }
+
+            // A migration copies only what a cluster holds. The target would search its archival for each run that it lacks.
+            request
+                .metadata_mut()
+                .insert(SKIP_ARCHIVAL_HEADER, MetadataValue::from_static("true"));
 
             // The wait for the first turn does not count against the timeout.
             let deadline = *deadline.get_or_insert(self.host.uptime() + RETRY_TIMEOUT.get());

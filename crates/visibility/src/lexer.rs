@@ -60,6 +60,13 @@ const SIGNS: [&str; 23] = [
     "-", "*", "%", "^", "~", "!",
 ];
 
+/// The tokens of a filter, up to its end or to the first text that is no token.
+pub fn tokens(filter: &str) -> impl Iterator<Item = Token> {
+    let mut lexer = Lexer::new(filter);
+    std::iter::repeat_with(move || lexer.next())
+        .take_while(|token| !matches!(token.kind, Kind::End | Kind::Bad))
+}
+
 /// Reads tokens one after the other.
 pub struct Lexer<'a> {
     source: &'a [u8],

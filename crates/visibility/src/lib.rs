@@ -40,7 +40,9 @@ use condition::Condition;
 use convert::{Converter, Refusal, refuse_clause, refuse_group};
 
 pub use fixed_columns::Openness;
+pub use lexer::{Kind as TokenKind, Token, tokens};
 pub use literal::duration as parse_duration;
+pub use literal::time as parse_time;
 pub use order::{Best, Order, as_of};
 pub use ordered_scan::OrderedScan;
 pub use plan::{Access, Plan};

@@ -184,7 +184,10 @@ class Planter:
             completion_callbacks=[self.callback("callback of an archived workflow")],
         )
         self.turn(run, commands.complete())
-        until(lambda: self.owner.describe(run, may_fail=True), lambda seen: isinstance(seen, WireError) and seen.code == "NOT_FOUND")
+
+        # Without a run id, only the cluster is asked.
+        latest = Run(run.workflow_id, "")
+        until(lambda: self.owner.describe(latest, may_fail=True), lambda seen: isinstance(seen, WireError) and seen.code == "NOT_FOUND")
         self.set_retention(DAY_S)
 
     def set_retention(self, seconds: int) -> None:

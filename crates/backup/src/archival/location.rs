@@ -10,7 +10,7 @@ use mainstay_base::{Knob, Timestamp, features, sometimes};
 use mainstay_calendar::rfc3339;
 use mainstay_consensus::put_row;
 use mainstay_node::ExpiredRun;
-use mainstay_runtime::Quota;
+use mainstay_runtime::{Quota, Reservation};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -77,6 +77,12 @@ pub(super) fn day_of(nanos: i64) -> String {
         .chars()
         .take(10)
         .collect()
+}
+
+/// The key of a run's description among the histories of a batch. Events have the bare run id as their key, and earlier
+/// releases pass over every other key.
+pub(super) fn description_key(run_id: &str) -> Vec<u8> {
+    format!("{run_id}.description").into_bytes()
 }
 
 /// Runs that were uploaded together.
@@ -263,7 +269,13 @@ impl Location {
 
             let mut histories = Vec::new();
             let mut rows = Vec::new();
-            for ExpiredRun { row, history, .. } in runs {
+            for ExpiredRun {
+                row,
+                history,
+                description,
+                ..
+            } in runs
+            {
                 // Each event is a pair, so that no block has to hold a whole history.
                 histories.extend(
                     history
@@ -271,6 +283,9 @@ impl Location {
                         .into_iter()
                         .map(|event| (row.run_id.clone().into_bytes(), event)),
                 );
+                if let Some(description) = description {
+                    histories.push((description_key(&row.run_id), description));
+                }
                 rows.push((row.run_id.clone().into_bytes(), row.encode_to_vec().into()));
             }
 
@@ -333,9 +348,19 @@ impl Location {
         &self,
         folder: &NamespaceFolder,
         name: &str,
-    ) -> Result<(Pairs, impl Sized + use<>), Problem> {
-        // The size is not known yet, so wait for an estimate, and replace it afterwards.
-        let estimate = self.memory.reserve(&folder.0, 2 * BATCH_BYTES.get()).await;
+    ) -> Result<(Pairs, Reservation), Problem> {
+        self.read_of_size(folder, name, 2 * BATCH_BYTES.get()).await
+    }
+
+    /// As [`Self::read`], for an object that needs about `estimated_bytes` of memory.
+    pub(super) async fn read_of_size(
+        &self,
+        folder: &NamespaceFolder,
+        name: &str,
+        estimated_bytes: usize,
+    ) -> Result<(Pairs, Reservation), Problem> {
+        // The size is not known yet, so wait for the estimate, and replace it afterwards.
+        let estimate = self.memory.reserve(&folder.0, estimated_bytes).await;
         let pairs = match self.download(name).await? {
             Some(content) => self.unpack(name, &content)?,
             None => Pairs::new(),

@@ -4,16 +4,18 @@
 //! ```text
 //! mainstay-archival                                 says what this is, and which key it needs
 //! NAME-HASH/NAMESPACE_ID/DAY.HASH.attributes        the types of the namespace's search attributes
-//! NAME-HASH/NAMESPACE_ID/DAY/BATCH.histories        the events of runs that closed on that day
+//! NAME-HASH/NAMESPACE_ID/DAY/BATCH.histories        the events and descriptions of runs that closed on that day
 //! NAME-HASH/NAMESPACE_ID/DAY/BATCH.rows             their list rows; written last, so without it the batch does not count
 //! NAME-HASH/NAMESPACE_ID/DAY/HASH.index             which batches have which runs; readers write it, and can do without
 //! ```
 //!
 //! A batch is named by its last and first close time and a random number. A run may be in several.
 
+mod filter;
 mod list;
 mod location;
 mod lookup;
+mod run;
 mod service;
 mod source;
 mod uploader;
@@ -22,6 +24,7 @@ use std::sync::Arc;
 
 use mainstay_api::record::ArchivalRecord;
 
+pub use filter::parse_filter;
 pub use list::ListPosition;
 pub use location::{Location, NamespaceFolder};
 pub use source::ArchivalSource;

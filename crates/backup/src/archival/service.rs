@@ -3,22 +3,18 @@
 use std::fmt;
 
 use futures_util::future::BoxFuture;
-use mainstay_api::RawHistory;
 use mainstay_api::record::ArchivalRecord;
-use mainstay_api::wire::readable_event;
-use mainstay_base::{Knob, RunId};
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
+use mainstay_base::RunId;
 use mainstay_engine::Error;
 use mainstay_node::execution_info;
-use mainstay_node::service::{
-    ArchivalService, HistoryPage, HistoryPosition, HistoryQuery, ListPage, Namespace,
-};
-use mainstay_visibility::Query;
+use mainstay_node::service::{ArchivalService, HistoryPage, HistoryQuery, ListPage, Namespace};
 
-use super::{Archival, ListPosition, NamespaceFolder};
+use super::run::ArchivedRun;
+use super::{Archival, ListPosition, NamespaceFolder, parse_filter};
 use crate::Problem;
 
-/// Each page downloads its batch, so pages go by bytes alone, as on Temporal.
-const PAGE_BYTES: Knob<usize> = Knob::new("archival: bytes of a history page", 2 << 20, &[256]);
 const ADDRESS_MAX: usize = 2_000;
 const EVERY_MAX_S: u64 = 86_400;
 
@@ -28,11 +24,14 @@ impl fmt::Debug for Archival {
     }
 }
 
-/// Converts a problem into the error for the caller. Only failures of the store are retryable.
+/// Converts a problem into the error for the caller. Only failures of the store are retryable, among them a directory
+/// that is not mounted.
 fn refusal(problem: Problem) -> Error {
     let message = format!("archival: {problem}");
     match problem {
-        Problem::Unreachable { .. } | Problem::Lost(_) => Error::Unavailable(message),
+        Problem::Unreachable { .. } | Problem::Lost(_) | Problem::NoArchival(_) => {
+            Error::Unavailable(message)
+        }
         _ => Error::FailedPrecondition(message),
     }
 }
@@ -104,7 +103,7 @@ impl ArchivalService for Archival {
             // The filter may name an attribute that was removed after its runs went to archival.
             let mut types = location.attributes(&folder).await.map_err(refusal)?;
             types.extend(namespace.search_attributes.clone());
-            let query = Query::parse_filter(&filter, &types).map_err(Error::InvalidArgument)?;
+            let query = parse_filter(&filter, &types).map_err(Error::InvalidArgument)?;
 
             // Archived runs follow the namespace's rules, as they did before they expired.
             let rules = mainstay_visibility::FilterRules::of_namespace(&namespace.data);
@@ -121,6 +120,18 @@ impl ArchivalService for Archival {
         })
     }
 
+    /// Describes an archived run. `None` if archival is off, or does not have the run.
+    fn describe(
+        &self,
+        namespace: Namespace,
+        execution: WorkflowExecution,
+    ) -> BoxFuture<'_, Result<Option<DescribeWorkflowExecutionResponse>, Error>> {
+        Box::pin(async move {
+            let run = self.find(&namespace, &execution).await?;
+            run.map(ArchivedRun::describe).transpose()
+        })
+    }
+
     /// Reads one page of an archived run's history. `None` if archival is off, or does not have the run.
     fn history(
         &self,
@@ -128,59 +139,34 @@ impl ArchivalService for Archival {
         query: HistoryQuery,
     ) -> BoxFuture<'_, Result<Option<HistoryPage>, Error>> {
         Box::pin(async move {
-            let Ok(run) = query.execution.run_id.parse::<RunId>() else {
-                return Ok(None);
-            };
-            if self.node.current_archival_record().await?.is_none() {
-                return Ok(None);
-            }
-
-            let location = self.checked_location().await?;
-            let folder = NamespaceFolder::of(&namespace);
-            let history = location
-                .history(&folder, &query.execution.workflow_id, &run.to_string())
-                .await
-                .map_err(refusal)?;
-            let Some(history) = history else {
-                return Ok(None);
-            };
-
-            // Event ids begin at 1.
-            let count = history.len();
-            let requested = query.position.map_or(0, |position| {
-                usize::try_from(position.event_id - 1).unwrap_or_default()
-            });
-            // `Location::history` never returns an empty history, so there is a last event.
-            let first = if query.close_event_only {
-                count - 1
-            } else {
-                requested
-            };
-
-            let nexus_context = RawHistory::nexus_context_of(&history).map(Box::new);
-            let mut events = Vec::new();
-            let mut bytes = 0;
-            for event in history.into_iter().skip(first) {
-                bytes += event.len();
-                if bytes > PAGE_BYTES.get() && !events.is_empty() {
-                    break;
-                }
-                events.push(readable_event(event));
-            }
-
-            let end = first + events.len();
-            // The 0 sets no last event for the following pages, since an archived history does not grow.
-            let next = (end < count).then(|| HistoryPosition::page(run, end as i64 + 1, 0));
-            Ok(Some(HistoryPage {
-                history: RawHistory { events },
-                next,
-                nexus_context,
-            }))
+            let run = self.find(&namespace, &query.execution).await?;
+            Ok(run.map(|run| run.page(&query)))
         })
     }
 }
 
 impl Archival {
+    /// Reads a run from the configured location. `None` if there is no location, or it does not have the run.
+    async fn find(
+        &self,
+        namespace: &Namespace,
+        execution: &WorkflowExecution,
+    ) -> Result<Option<ArchivedRun>, Error> {
+        let Ok(run_id) = execution.run_id.parse::<RunId>() else {
+            return Ok(None);
+        };
+        if self.node.current_archival_record().await?.is_none() {
+            return Ok(None);
+        }
+
+        let location = self.checked_location().await?;
+        let folder = NamespaceFolder::of(namespace);
+        location
+            .find(&folder, &execution.workflow_id, &run_id.to_string())
+            .await
+            .map_err(refusal)
+    }
+
     /// Opens the configured location, and checks its key and that it is mounted.
     async fn checked_location(&self) -> Result<super::Location, Error> {
         // Archival may just have been turned on: catch up before saying that it is off.

@@ -168,11 +168,7 @@ impl Archival {
         }
 
         let location = self.location()?;
-        let bytes: usize = runs
-            .iter()
-            .flat_map(|run| &run.history.events)
-            .map(bytes::Bytes::len)
-            .sum();
+        let bytes: usize = runs.iter().map(ExpiredRun::bytes).sum();
         // The histories are in memory already, so they are counted even if that exceeds the quota.
         let _memory = location.memory.force("", bytes);
 

@@ -112,7 +112,7 @@ fn response(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<DescribeWorkflowE
     })
 }
 
-fn execution_config(
+pub(super) fn execution_config(
     tx: &Transaction<'_>,
     run: &Run,
     started: &StartedAttributes,
@@ -140,7 +140,7 @@ fn execution(workflow_id: &str, run_id: &str) -> Option<WorkflowExecution> {
 
 /// The part of a description that sums up the run: its ids, status, times, sizes, relatives and versioning.
 #[allow(deprecated)]
-fn execution_info(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionInfo {
+pub(super) fn execution_info(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionInfo {
     let record = &run.record;
     let details = run.details(tx);
 
@@ -255,7 +255,7 @@ fn task_info(task: &WorkflowTaskRecord) -> PendingWorkflowTaskInfo {
 
 /// What a description shows of a pending activity. During a backoff, its scheduled time is that of the next attempt.
 #[allow(deprecated)]
-fn activity_info(run: &Run, activity: &ActivityRecord) -> PendingActivityInfo {
+pub(super) fn activity_info(run: &Run, activity: &ActivityRecord) -> PendingActivityInfo {
     let mut info = PendingActivityInfo {
         activity_id: activity.activity_id.clone(),
         activity_type: Some(ActivityType {
@@ -356,7 +356,7 @@ fn pause_info(pause: &ActivityPause) -> PauseInfo {
     }
 }
 
-fn child_info(child: ChildRecord) -> PendingChildExecutionInfo {
+pub(super) fn child_info(child: ChildRecord) -> PendingChildExecutionInfo {
     PendingChildExecutionInfo {
         workflow_id: child.workflow_id,
         run_id: child.run_id,
@@ -368,7 +368,10 @@ fn child_info(child: ChildRecord) -> PendingChildExecutionInfo {
 
 /// The extended part of a description: the run's deadlines, reset, pause and time skipping, and the request ids that
 /// are attached to it.
-fn extended_info(tx: &Transaction<'_>, run: &Run) -> Result<WorkflowExecutionExtendedInfo, Fault> {
+pub(super) fn extended_info(
+    tx: &Transaction<'_>,
+    run: &Run,
+) -> Result<WorkflowExecutionExtendedInfo, Fault> {
     let record = &run.record;
     Ok(WorkflowExecutionExtendedInfo {
         propagated_nexus_serialization_context: run.details(tx).nexus_context.clone(),

@@ -1,5 +1,6 @@
 //! The life of a workflow run: how it starts, the calls that clients make on it, how it closes and what follows, and how it is described.
 
+pub(crate) mod archived;
 pub(crate) mod cancellation;
 pub(crate) mod close_attempt;
 pub(crate) mod copy;

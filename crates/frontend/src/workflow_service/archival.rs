@@ -1,10 +1,15 @@
 //! Temporal's Archival. Its states for histories and for visibility switch the same thing, and all namespaces share the cluster's location.
 
+use std::time::Duration;
+
 use mainstay_api::record::NamespaceRecord;
+use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::ArchivalState::{self, Disabled, Enabled, Unspecified};
 use mainstay_api::temporal::workflowservice::v1::{
-    ListArchivedWorkflowExecutionsRequest, ListArchivedWorkflowExecutionsResponse,
+    DescribeWorkflowExecutionResponse, ListArchivedWorkflowExecutionsRequest,
+    ListArchivedWorkflowExecutionsResponse,
 };
+use mainstay_base::Knob;
 use mainstay_engine::Error;
 use mainstay_node::service::{
     ArchivalService, HistoryPage, HistoryQuery, ListPage, Namespace, Service,
@@ -13,7 +18,19 @@ use mainstay_runtime::Runtime;
 
 use super::visibility::page_size;
 use super::{Call, Frontend};
+use crate::deadline::Budget;
 use crate::status::{CallResult, invalid};
+
+/// How long a read of archival may take if the caller has set no timeout.
+const READ_TIMEOUT: Knob<Duration> = Knob::near("archival: read timeout", Duration::from_secs(30));
+
+impl<T> Call<T> {
+    /// Whether a run that the cluster does not have is looked for in archival. As on Temporal, that takes its run id.
+    /// A search by workflow id would read the whole store, whenever an application asks whether a workflow exists.
+    pub(super) fn may_read_archival(&self, execution: &WorkflowExecution) -> bool {
+        !self.skip_archival && !execution.run_id.is_empty()
+    }
+}
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     /// The cluster's archival location, if one is set.
@@ -48,11 +65,45 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         namespace: Namespace,
         query: HistoryQuery,
+        budget: Budget,
     ) -> Result<Option<HistoryPage>, Error> {
-        match self.archival_of(&namespace).await? {
-            Some(archival) => archival.history(namespace, query).await,
-            None => Ok(None),
+        let Some(archival) = self.archival_of(&namespace).await? else {
+            return Ok(None);
+        };
+        self.read_in_time(budget, archival.history(namespace, query))
+            .await
+    }
+
+    /// The description of a run that has left the cluster. None if it is not in archival.
+    pub(super) async fn description_from_archival(
+        &self,
+        namespace: Namespace,
+        execution: WorkflowExecution,
+        budget: Budget,
+    ) -> Result<Option<DescribeWorkflowExecutionResponse>, Error> {
+        let Some(archival) = self.archival_of(&namespace).await? else {
+            return Ok(None);
+        };
+        self.read_in_time(budget, archival.describe(namespace, execution))
+            .await
+    }
+
+    /// Ends a read of archival shortly before the caller's deadline, with an error that SDKs retry and that names the store.
+    async fn read_in_time<T: Send>(
+        &self,
+        budget: Budget,
+        read: impl Future<Output = Result<T, Error>> + Send,
+    ) -> Result<T, Error> {
+        let timeout = budget.within(budget.0.unwrap_or(READ_TIMEOUT.get()));
+        if let Ok(result) = R::timeout(timeout, read).await {
+            return result;
         }
+
+        let address = self.archival_address().unwrap_or_default();
+        Err(Error::Unavailable(format!(
+            "archival: {address}: the search did not end within {timeout:.1?}; the object store is slow or does not \
+             respond. Try again, perhaps with a longer timeout"
+        )))
     }
 
     /// Lists a page of the runs in a namespace's archival. Fails if the cluster or the namespace has no archival.
@@ -73,17 +124,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             )));
         };
 
+        let read = archival.list(
+            namespace,
+            request.query,
+            page_size(request.page_size),
+            request.next_page_token.to_vec(),
+        );
         let ListPage {
             executions,
             next_page_token,
-        } = archival
-            .list(
-                namespace,
-                request.query,
-                page_size(request.page_size),
-                request.next_page_token.to_vec(),
-            )
-            .await?;
+        } = self.read_in_time(call.budget, read).await?;
         Ok(ListArchivedWorkflowExecutionsResponse {
             executions,
             next_page_token,

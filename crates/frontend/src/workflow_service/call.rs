@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::Extensions;
 use mainstay_access::Caller;
+use mainstay_api::SKIP_ARCHIVAL_HEADER;
 use mainstay_api::grpc::Frame;
 use mainstay_api::temporal::workflowservice::v1::PollActivityTaskQueueRequest;
 use mainstay_engine::Error;
@@ -26,7 +27,8 @@ use crate::trace;
 use crate::validate::{message_size, run_limits};
 
 /// The clients that show histories to people. They are shown only events that are written.
-const CLIENTS_FOR_PEOPLE: [&str; 2] = ["temporal-cli", "temporal-ui"];
+const CLIENTS_FOR_PEOPLE: [&str; 2] = [TEMPORAL_CLI, "temporal-ui"];
+const TEMPORAL_CLI: &str = "temporal-cli";
 
 /// One call: the request, and what its headers say.
 pub(crate) struct Call<T> {
@@ -34,6 +36,10 @@ pub(crate) struct Call<T> {
     pub(crate) budget: Budget,
     /// Whether the caller wants no events that are not written yet.
     pub(crate) skip_unwritten: bool,
+    /// Whether the caller wants no run that has moved to archival.
+    pub(crate) skip_archival: bool,
+    /// Whether the caller is Temporal's command line.
+    pub(crate) is_temporal_cli: bool,
     /// Whether the caller looks for the next run in a run's close, also if that is no continue-as-new.
     pub(crate) follows_next_run: bool,
     /// Whether the caller may be told that the server ends the polls of a worker that shuts down.
@@ -62,6 +68,8 @@ impl Call<()> {
             request: (),
             budget: Budget::of(metadata.as_ref()),
             skip_unwritten: CLIENTS_FOR_PEOPLE.contains(&client),
+            skip_archival: metadata.contains_key(SKIP_ARCHIVAL_HEADER),
+            is_temporal_cli: client == TEMPORAL_CLI,
             follows_next_run: follow::is_known_to(metadata),
             may_leave_polls: releases::may_leave_polls(metadata),
             sdk: if request.is::<PollActivityTaskQueueRequest>() {
@@ -80,6 +88,8 @@ impl Call<()> {
             request: (),
             budget,
             skip_unwritten,
+            skip_archival,
+            is_temporal_cli,
             follows_next_run,
             may_leave_polls,
             sdk,
@@ -90,6 +100,8 @@ impl Call<()> {
             request,
             budget,
             skip_unwritten,
+            skip_archival,
+            is_temporal_cli,
             follows_next_run,
             may_leave_polls,
             sdk,

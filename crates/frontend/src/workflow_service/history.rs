@@ -25,7 +25,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         call: Call<GetWorkflowExecutionHistoryRequest>,
     ) -> CallResult<GetWorkflowExecutionHistoryResponse> {
         let is_read_only = call.is_read_only_in(&call.request.namespace);
-        let request = call.request;
+        let request = &call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
 
@@ -66,8 +66,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 .within(self.config.history_timeout.min(call.valid_for)),
         };
 
-        // As on Temporal, a run in archival is found only by its run id, so that a missing workflow costs no request to the object store.
-        let may_be_in_archival = !request.skip_archival && !run_id.is_empty();
+        // SDKs set `skip_archival` on every long poll, and programs may count on it. The user of `temporal workflow
+        // result` has named the run, and has no flag to unset the field.
+        let is_wait_of_cli = call.is_temporal_cli && request.wait_new_event;
+        let skips_archival = request.skip_archival && !is_wait_of_cli;
+        let may_be_in_archival = !skips_archival && call.may_read_archival(&query.execution);
         let fallback = may_be_in_archival.then(|| (namespace.clone(), query.clone()));
 
         let read = self.service.history(namespace, query);
@@ -90,7 +93,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let (mut page, is_from_archival) = match (read, fallback) {
             (Err(missing @ Error::NotFound(_)), Some((namespace, query))) => {
                 // Boxed, because every wait for a result would otherwise carry this rare future's size.
-                let page = Box::pin(self.history_from_archival(namespace, query)).await?;
+                let page =
+                    Box::pin(self.history_from_archival(namespace, query, call.budget)).await?;
                 (page.ok_or(missing)?, true)
             }
             (read, _) => (read?, false),
@@ -135,14 +139,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Some(wait_from_beginning(run_id))
     }
 
-    /// Returns a page of a run's written events, newest first. A caller that may only read gets no credentials of
-    /// callbacks.
+    /// Returns a page of a run's written events, newest first. A run that is not found is looked for in archival. A
+    /// caller that may only read gets no credentials of callbacks.
     pub(super) async fn get_workflow_execution_history_reverse(
         &self,
         call: Call<GetWorkflowExecutionHistoryReverseRequest>,
     ) -> CallResult<GetWorkflowExecutionHistoryReverseResponse> {
         let is_read_only = call.is_read_only_in(&call.request.namespace);
-        let request = call.request;
+        let request = &call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
 
@@ -167,7 +171,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             skip_unwritten: true,
             ..HistoryQuery::default()
         };
-        let mut page = self.service.history(namespace, query).await?;
+        let mut page = match self.service.history(namespace.clone(), query.clone()).await {
+            Err(missing @ Error::NotFound(_)) if call.may_read_archival(&query.execution) => {
+                let page =
+                    Box::pin(self.history_from_archival(namespace, query, call.budget)).await?;
+                page.ok_or(missing)?
+            }
+            read => read?,
+        };
         if is_read_only {
             redaction::history(&mut page.history)?;
         }

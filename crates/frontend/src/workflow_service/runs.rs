@@ -128,16 +128,29 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(ResetStickyTaskQueueResponse::default())
     }
 
+    /// Describes a run. One that is not found is looked for in archival. A caller that may only read gets no
+    /// credentials of callbacks.
     pub(super) async fn describe_workflow_execution(
         &self,
         call: Call<DescribeWorkflowExecutionRequest>,
     ) -> CallResult<DescribeWorkflowExecutionResponse> {
         let is_read_only = call.is_read_only_in(&call.request.namespace);
-        let request = call.request;
-        let namespace = self.namespace(&request.namespace)?;
-        let execution = validate::execution(request.execution.as_ref())?;
+        let namespace = self.namespace(&call.request.namespace)?;
+        let execution = validate::execution(call.request.execution.as_ref())?;
 
-        let mut description = self.service.describe(namespace, execution).await?;
+        let mut description = match self
+            .service
+            .describe(namespace.clone(), execution.clone())
+            .await
+        {
+            Err(missing @ mainstay_engine::Error::NotFound(_))
+                if call.may_read_archival(&execution) =>
+            {
+                let read = self.description_from_archival(namespace, execution, call.budget);
+                Box::pin(read).await?.ok_or(missing)?
+            }
+            described => described?,
+        };
         if is_read_only {
             redaction::workflow(&mut description);
         }

@@ -2,19 +2,21 @@
 //!
 //! The task that fires timers passes over their retention timers. So runs need no mark, and stay until they are in archival.
 
+use bytes::Bytes;
 use mainstay_api::RawHistory;
 use mainstay_api::log::{Command, FireTimers, command::Op};
 use mainstay_api::record::{
     ArchivalRecord, RunRecord, TimerRow, VisibilityRecord, timer_row::Kind,
 };
 use mainstay_api::temporal::enums::v1::{ArchivalState, NamespaceState};
-use mainstay_base::{EntityKind, Knob, RunId};
+use mainstay_base::{EntityKind, Knob, RunId, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::Runtime;
 use mainstay_shard::{METADATA_GROUP, Shard, slot_of_timer};
 use mainstay_storage::StorageError;
 use prost::Message;
 
+use crate::entities::history::describe_here;
 use crate::node::Node;
 use crate::routing::propose::{self, Proposal};
 use crate::routing::{metadata, reads};
@@ -26,6 +28,9 @@ use crate::{groups, lock, unreadable};
 /// How many retention timers one entry fires at most.
 const DELETED_TOGETHER: Knob<usize> =
     Knob::new("archival: runs that an entry deletes", 128, &[1, 3]);
+/// A larger description is not stored, and readers rebuild it from the history.
+const DESCRIPTION_BYTES_MAX: Knob<usize> =
+    Knob::new("archival: bytes of a description", 16 << 20, &[1]);
 
 /// A closed run as archival stores it.
 #[derive(Clone, Debug)]
@@ -36,6 +41,17 @@ pub struct ExpiredRun {
     pub row: VisibilityRecord,
     /// All of its events.
     pub history: RawHistory,
+    /// Its encoded `DescribeWorkflowExecutionResponse`, unless that is too large or could not be made.
+    pub description: Option<Bytes>,
+}
+
+impl ExpiredRun {
+    /// The bytes of its row, its events and its description.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let description_bytes = self.description.as_ref().map_or(0, Bytes::len);
+        self.row.encoded_len() + self.history.encoded_len() + description_bytes
+    }
 }
 
 /// The next expired runs of a shard.
@@ -108,9 +124,32 @@ fn run_of(shard: &Shard, timer: &TimerRow) -> Result<Option<StoredRun>, StorageE
     Ok(record.map(|record| StoredRun { entity, id, record }))
 }
 
+/// The encoded description of a run. A failure must not keep the run from being archived, since readers can do without.
+fn read_description<R: Runtime>(node: &Node<R>, run: &StoredRun) -> Option<Bytes> {
+    let description = match describe_here(node, &run.entity, &run.record.run_id) {
+        Ok(description) => description,
+        Err(Error::NotFound(_)) => return None,
+        Err(error) => {
+            tracing::warn!(
+                component = "archival",
+                "run {} is archived without its description: {error}",
+                run.id
+            );
+            return None;
+        }
+    };
+
+    if description.encoded_len() > DESCRIPTION_BYTES_MAX.get() {
+        sometimes!("archival: description too large to be stored");
+        return None;
+    }
+    Some(description.encode_to_vec().into())
+}
+
 /// Reads the run of a retention timer with its whole history. `None` if there is nothing to upload, because the run is
 /// gone or a user has deleted it.
-fn read_expired_run(
+fn read_expired_run<R: Runtime>(
+    node: &Node<R>,
     shard: &Shard,
     namespace: Namespace,
     timer: &TimerRow,
@@ -121,6 +160,9 @@ fn read_expired_run(
     if run.record.is_deleted {
         return Ok(None);
     }
+
+    // The description comes first, so that the check of the history below also shows that the run was whole for it.
+    let description = read_description(node, &run);
 
     // Read all events, from the first one on and not in reverse.
     let mut history = RawHistory::default();
@@ -146,6 +188,7 @@ fn read_expired_run(
             namespace,
             row,
             history,
+            description,
         }));
     }
 
@@ -248,10 +291,9 @@ impl<R: Runtime> Node<R> {
                 return true;
             }
 
-            match read_expired_run(shard, namespace, &timer) {
+            match read_expired_run(self, shard, namespace, &timer) {
                 Ok(run) => {
-                    let size = |run: &ExpiredRun| run.row.encoded_len() + run.history.encoded_len();
-                    bytes += timer.encoded_len() + run.as_ref().map_or(0, size);
+                    bytes += timer.encoded_len() + run.as_ref().map_or(0, ExpiredRun::bytes);
                     if bytes >= bytes_max {
                         page.last = Some(timer.clone());
                     }

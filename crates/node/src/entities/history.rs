@@ -174,10 +174,7 @@ pub(crate) fn read_record<R: Runtime>(
     metrics.ended(R::Instant::now() - begun, stored.is_err());
 
     let Some(mut record) = stored? else {
-        let id = &entity.workflow_id;
-        let text =
-            format!("workflow execution not found for workflow ID \"{id}\" and run ID \"{run}\"");
-        return Err(Error::not_found(text));
+        return Err(unknown_run(entity, run));
     };
 
     // The speculative task fits if the run is still open, has no other task, and has got no event since.
@@ -419,6 +416,11 @@ fn reverse_page<R: Runtime>(
     let read = read_events(node, group, entity, run, &range)?;
 
     let has_more = read.is_full && read.next >= 1;
+    if !has_more && read.next >= 1 {
+        // The run may have been deleted since its record was read. A part must not pass for the whole history.
+        read_record(node, group, entity, run)?;
+    }
+
     // The 0 leaves the token without an end of the history, which only nodes of earlier releases go by.
     let next = has_more.then(|| read.position(run, 0));
     Ok(HistoryPage {
@@ -514,6 +516,10 @@ async fn close_event<R: Runtime>(
                 ..Range::default()
             };
             let mut read = read_events(node, group, entity, run, &range)?;
+            if read.events.is_empty() {
+                // The run may have been deleted since its record was read, and then archival may have the event.
+                read_record(node, group, entity, run)?;
+            }
             read.events.truncate(1);
             return Ok(Some(read.events));
         }
@@ -558,6 +564,13 @@ fn batch_of(
 
 fn unknown(entity: &EntityKey) -> Error {
     Error::not_found(format!("workflow not found for ID: {}", entity.workflow_id))
+}
+
+fn unknown_run(entity: &EntityKey, run: RunId) -> Error {
+    let id = &entity.workflow_id;
+    Error::not_found(format!(
+        "workflow execution not found for workflow ID \"{id}\" and run ID \"{run}\""
+    ))
 }
 
 fn is_open(record: &RunRecord) -> bool {
@@ -608,11 +621,19 @@ pub(crate) fn describe_here<R: Runtime>(
     entity: &EntityKey,
     run_id: &str,
 ) -> Result<api::DescribeWorkflowExecutionResponse, Error> {
-    let shard = node.shard(node.route(entity))?;
+    let group = node.route(entity);
+    let shard = node.shard(group)?;
     let tasks = node.state().updates.tasks(entity);
     let described =
         shard.read(|store| mainstay_engine::describe(store, entity, run_id, &tasks, node.now()));
-    let mut described = described.map_err(unreadable)??;
+    let mut described = match described {
+        Ok(described) => described?,
+        Err(fault) => {
+            // These reads are no snapshot. Rows are missing if the run was deleted between them, which is no damage.
+            read_run(node, group, entity, run_id)?;
+            return Err(unreadable(fault));
+        }
+    };
 
     // Only the leader's memory says which outbound calls wait behind an open circuit breaker.
     let is_blocked = |name: &str| {
@@ -624,7 +645,27 @@ pub(crate) fn describe_here<R: Runtime>(
     outbound::show_blocked(&mut described, is_blocked);
     add_signal_backlinks(node, entity, &mut described)?;
     drop_excess_heartbeat_details(&mut described);
+
+    ensure_not_deleted(shard, entity, &described)?;
     Ok(described)
+}
+
+/// Fails with "not found" if a closed run was deleted while it was described, since the description may then lack parts.
+fn ensure_not_deleted(
+    shard: &Shard,
+    entity: &EntityKey,
+    described: &api::DescribeWorkflowExecutionResponse,
+) -> Result<(), Error> {
+    let info = described.workflow_execution_info.as_ref();
+    let closed = info.filter(|info| info.close_time.is_some());
+    let Some(run) = closed.and_then(|info| info.execution.as_ref()?.run_id.parse().ok()) else {
+        return Ok(());
+    };
+
+    match shard.run(entity, run).map_err(unreadable)? {
+        Some(_) => Ok(()),
+        None => Err(unknown_run(entity, run)),
+    }
 }
 
 /// Leaves out large heartbeat details beyond a total size. A few of them would make a description that no message can hold.

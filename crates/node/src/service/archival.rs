@@ -4,6 +4,8 @@ use std::fmt::Debug;
 
 use futures_util::future::BoxFuture;
 use mainstay_api::record::ArchivalRecord;
+use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
 use mainstay_engine::Error;
 
 use super::{HistoryPage, HistoryQuery, ListPage, Namespace};
@@ -28,7 +30,14 @@ pub trait ArchivalService: Debug + Send + Sync {
         token: Vec<u8>,
     ) -> BoxFuture<'_, Result<ListPage, Error>>;
 
-    /// A page of a run's history. None if the run is not there.
+    /// The description of a run. None if the run is not there.
+    fn describe(
+        &self,
+        namespace: Namespace,
+        execution: WorkflowExecution,
+    ) -> BoxFuture<'_, Result<Option<DescribeWorkflowExecutionResponse>, Error>>;
+
+    /// A page of a run's history, in either direction. None if the run is not there.
     fn history(
         &self,
         namespace: Namespace,

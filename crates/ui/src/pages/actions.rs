@@ -305,6 +305,7 @@ pub async fn update(
         run_ref: &run_ref,
         described: &described,
         context: &context,
+        is_archived: false,
     };
     // The run's head has no confirmation to show, and its dialogs have no events to suggest for a reset.
     let body = html! {

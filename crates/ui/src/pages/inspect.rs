@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
-use axum::response::Response;
+use axum::response::{IntoResponse, Redirect, Response};
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
 use mainstay_api::temporal::query::v1::WorkflowQuery;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
@@ -13,7 +13,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::workflow::{Head, RunRef};
+use super::workflow::{FoundRun, Head, RunRef};
 use super::{execution, status};
 use crate::api::with_timeout;
 use crate::context::RequestContext;
@@ -48,7 +48,14 @@ pub async fn relations(
     Path(run_ref): Path<RunRef>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let described = run_ref.describe(&ui).await?;
+    let FoundRun {
+        described,
+        is_archived,
+    } = run_ref.find(&ui).await?;
+    if is_archived {
+        return Ok(redirect_to_history(&ui, &run_ref));
+    }
+
     let info = described
         .workflow_execution_info
         .clone()
@@ -239,6 +246,11 @@ fn text(value: &Value) -> Markup {
     }
 }
 
+/// Leads an old link to another tab of an archived run to the only tab that it has.
+fn redirect_to_history(ui: &Ui, run_ref: &RunRef) -> Response {
+    Redirect::to(&run_ref.address(ui)).into_response()
+}
+
 /// Renders `body` as the run's tab `tab`, below the parts that all tabs share.
 async fn respond_with_tab(
     ui: &Ui,
@@ -248,12 +260,20 @@ async fn respond_with_tab(
     title: &str,
     body: Markup,
 ) -> Result<Response, Problem> {
-    let described = run_ref.describe(ui).await?;
+    let FoundRun {
+        described,
+        is_archived,
+    } = run_ref.find(ui).await?;
+    if is_archived {
+        return Ok(redirect_to_history(ui, run_ref));
+    }
+
     let head = Head {
         ui,
         run_ref,
         described: &described,
         context,
+        is_archived,
     };
 
     let page = html! { (head.markup(tab, None)) (body) (head.dialogs(&Page::default())) };

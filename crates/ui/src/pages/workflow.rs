@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use mainstay_api::SKIP_ARCHIVAL_HEADER;
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus;
 use mainstay_api::temporal::workflow::v1::PendingActivityInfo;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -20,6 +21,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_base::escape::printable_json;
 use maud::{Markup, html};
 use serde::Deserialize;
+use tonic::metadata::MetadataValue;
 
 use super::{actions, activities, execution};
 use crate::api::with_timeout;
@@ -39,6 +41,7 @@ mod head;
 pub mod metadata;
 mod unpolled;
 
+pub use archived::FoundRun;
 use event_list::EventList;
 pub use head::Head;
 use unpolled::UnpolledQueues;
@@ -140,26 +143,38 @@ impl RunRef {
         self.links(ui).run(&self.workflow_id, &self.run_id)
     }
 
-    pub async fn describe(&self, ui: &Ui) -> Result<DescribeWorkflowExecutionResponse, Problem> {
-        let request = DescribeWorkflowExecutionRequest {
+    fn describe_request(&self) -> DescribeWorkflowExecutionRequest {
+        DescribeWorkflowExecutionRequest {
             namespace: self.namespace.clone(),
             execution: Some(execution(&self.workflow_id, &self.run_id)),
-        };
+        }
+    }
+
+    /// Describes the run if the cluster has it. [`Self::find`] also looks in archival.
+    pub async fn describe(&self, ui: &Ui) -> Result<DescribeWorkflowExecutionResponse, Problem> {
+        let mut request = tonic::Request::new(self.describe_request());
+        request
+            .metadata_mut()
+            .insert(SKIP_ARCHIVAL_HEADER, MetadataValue::from_static("true"));
         with_timeout(ui.api.workflows().describe_workflow_execution(request)).await
     }
 }
 
-/// Redirects to the page of a workflow's latest run.
+/// Redirects to the page of a workflow's latest run, which may be archived.
 pub async fn latest(
     State(ui): State<Arc<Ui>>,
     Path((namespace, workflow)): Path<(String, String)>,
 ) -> Result<Redirect, Problem> {
     let mut run_ref = RunRef::from((namespace, workflow, String::new()));
-    let info = run_ref
-        .describe(&ui)
-        .await?
-        .workflow_execution_info
-        .unwrap_or_default();
+    let described = match run_ref.describe(&ui).await {
+        Err(missing) if missing.status == StatusCode::NOT_FOUND => {
+            let address = run_ref.latest_archived_address(&ui).await?;
+            return Ok(Redirect::to(&address.ok_or(missing)?));
+        }
+        described => described?,
+    };
+
+    let info = described.workflow_execution_info.unwrap_or_default();
     run_ref.run_id = info.execution.unwrap_or_default().run_id;
     Ok(Redirect::to(&run_ref.address(&ui)))
 }
@@ -174,12 +189,10 @@ pub async fn page(
     let token = URL_SAFE_NO_PAD
         .decode(&params.token)
         .map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
-    let described = match run_ref.describe(&ui).await {
-        Err(problem) if problem.status == StatusCode::NOT_FOUND => {
-            return archived::page(&ui, &run_ref, &params, token.into(), &context).await;
-        }
-        described => described?,
-    };
+    let FoundRun {
+        described,
+        is_archived,
+    } = run_ref.find(&ui).await?;
 
     let is_newest_first = params.order == "new";
     let run = execution(&run_ref.workflow_id, &run_ref.run_id);
@@ -196,6 +209,7 @@ pub async fn page(
         run_ref: &run_ref,
         described: &described,
         context: &context,
+        is_archived,
     };
     // The page warns of task queues in which the run has tasks and which no worker polls.
     let unpolled = UnpolledQueues::of(&ui, &run_ref.namespace, &described).await;
@@ -203,7 +217,8 @@ pub async fn page(
         address: &run_ref.address(&ui),
         params: &params,
         history: &history,
-        reset: Some(context.missing_role("ResetWorkflowExecution", &run_ref.namespace)),
+        reset: (!is_archived)
+            .then(|| context.missing_role("ResetWorkflowExecution", &run_ref.namespace)),
     };
     let timeline_section = render_timeline(
         &ui,
@@ -333,6 +348,8 @@ async fn render_timeline(ui: &Ui, mut timeline: Timeline, params: &PageQuery) ->
 /// The pending activities and Nexus operations, which are what users look for when a run is stuck.
 fn pending(head: &Head<'_>) -> Markup {
     let activities = &head.described.pending_activities;
+    let links = |activity: &PendingActivityInfo| html! { @if !head.is_archived { (activities::links(head, activity)) } };
+
     html! {
         section #pending data-region {
             @if !activities.is_empty() {
@@ -343,7 +360,7 @@ fn pending(head: &Head<'_>) -> Markup {
                         th scope="col" { "Activity" } th scope="col" { "State" } th.number scope="col" { "Attempt" }
                         th scope="col" { "Next attempt" } th scope="col" { "Last failure" } th scope="col" { span.sr { "Actions" } }
                     } }
-                    tbody { @for activity in activities.iter().take(100) { (pending_row(activity, &activities::links(head, activity))) } }
+                    tbody { @for activity in activities.iter().take(100) { (pending_row(activity, &links(activity))) } }
                 }
             }
             (super::nexus::pending(head.described))
@@ -374,7 +391,7 @@ fn pending_row(activity: &PendingActivityInfo, links: &Markup) -> Markup {
                 @if let Some(at) = &activity.last_started_time { br; span.muted { "started " (time_of(Some(at))) } }
                 @if let Some(at) = &activity.last_heartbeat_time { br; span.muted { "heartbeat " (time_of(Some(at))) } }
             }
-            td.number data-label="Attempt" { (activity.attempt) (attempt_limit) }
+            td.number data-label="Attempt" { @if activity.attempt > 0 { (activity.attempt) (attempt_limit) } }
             td data-label="Next attempt" {
                 @if activity.last_started_time.is_none() || activity.next_attempt_schedule_time.is_some() { (time(next_attempt.map(nanos))) }
                 @if let Some(backoff) = format::span_of(activity.current_retry_interval.as_ref()) {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::wire::readable_event;
-use mainstay_backup::archival::{Location, NamespaceFolder};
+use mainstay_backup::archival::{Location, NamespaceFolder, parse_filter};
 use mainstay_base::RunId;
 use mainstay_http::Events;
 use mainstay_node::{Resources, execution_info};
@@ -130,7 +130,7 @@ pub async fn list(flags: &List, is_json: bool) -> Result<(), ArchivalError> {
         attribute_types.extend(location.attributes(folder).await?);
     }
     let filter = flags.query.as_deref().unwrap_or_default();
-    let query = Query::parse_filter(filter, &attribute_types)
+    let query = parse_filter(filter, &attribute_types)
         .map_err(|reason| ArchivalError::InvalidFilter { reason })?;
 
     let export = flags.export.or(is_json.then_some(Export::Jsonl));

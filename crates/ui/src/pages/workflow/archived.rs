@@ -1,58 +1,86 @@
-//! The page of an archived run. It can no longer be described, so everything on the page comes from its history.
+//! Finds the run that a link means, if it may have moved to archival.
 
-use axum::response::Response;
-use bytes::Bytes;
-use maud::html;
+use axum::http::StatusCode;
+use mainstay_api::temporal::workflowservice::v1::{
+    DescribeWorkflowExecutionResponse, ListArchivedWorkflowExecutionsRequest,
+};
 
-use super::event_list::EventList;
-use super::{Head, PageQuery, RunRef};
-use crate::Ui;
-use crate::context::RequestContext;
-use crate::events::Page;
-use crate::pages::execution;
+use super::RunRef;
+use crate::api::with_timeout;
+use crate::link::parameters;
 use crate::problem::Problem;
-use crate::shell::{Section, Shell};
-use crate::timeline::Timeline;
+use crate::{Ui, query};
 
-/// Renders the read-only page of an archived run, oldest events first. It fails with "not found" if archival does not
-/// have the run either.
-pub async fn page(
-    ui: &Ui,
-    run_ref: &RunRef,
-    params: &PageQuery,
-    token: Bytes,
-    context: &RequestContext,
-) -> Result<Response, Problem> {
-    let history = Page::read(
-        &ui.api,
-        &run_ref.namespace,
-        execution(&run_ref.workflow_id, &run_ref.run_id),
-        token,
-        false,
-    )
-    .await?;
-    // An archived run cannot be described, so the timeline has no pending activities and `Head` no description.
-    let until = history.events.last().map_or(0, |event| event.at);
-    let timeline =
-        super::render_timeline(ui, Timeline::of(&history.events, &[], until), params).await;
+/// A run's description, and where it came from.
+pub struct FoundRun {
+    pub described: DescribeWorkflowExecutionResponse,
+    pub is_archived: bool,
+}
 
-    let body = html! {
-        div.title {
-            nav.crumbs aria-label="Breadcrumb" { a href=(run_ref.links(ui).page("archived")) { "Archived workflows" } }
-            h1.mono { (run_ref.workflow_id) }
-            span.tag { "archived" }
+impl RunRef {
+    /// Describes the run, be it in the cluster or in archival. A description does not say which, so the cluster is
+    /// asked by itself first.
+    pub async fn find(&self, ui: &Ui) -> Result<FoundRun, Problem> {
+        match self.describe(ui).await {
+            Err(problem) if problem.status == StatusCode::NOT_FOUND => {
+                let request = self.describe_request();
+                Ok(FoundRun {
+                    described: with_timeout(
+                        ui.api.workflows().describe_workflow_execution(request),
+                    )
+                    .await?,
+                    is_archived: true,
+                })
+            }
+            described => Ok(FoundRun {
+                described: described?,
+                is_archived: false,
+            }),
         }
-        p.muted { "Run " span.mono { (run_ref.run_id) } " is past its retention, and can only be read." }
-        (Head { ui, run_ref, described: &Default::default(), context }.outcome(&history))
-        (timeline)
-        section #history { (EventList { address: &run_ref.address(ui), params, history: &history, reset: None }.markup()) }
-    };
+    }
 
-    let shell = Shell {
-        section: Section::Workflows,
-        namespace: Some(&run_ref.namespace),
-        title: &run_ref.workflow_id,
-        events: None,
-    };
-    Ok(shell.respond(ui, context, body).await)
+    /// Where a link without a run id leads once the cluster has no run of the workflow: to the archived run that
+    /// closed last, or to the list if its first page does not decide. `None` if no run is archived.
+    pub(super) async fn latest_archived_address(&self, ui: &Ui) -> Result<Option<String>, Problem> {
+        let filter = query::equals("WorkflowId", &self.workflow_id);
+        let request = ListArchivedWorkflowExecutionsRequest {
+            namespace: self.namespace.clone(),
+            page_size: 1,
+            query: filter.clone(),
+            ..Default::default()
+        };
+        let page = match with_timeout(
+            ui.api
+                .workflows()
+                .list_archived_workflow_executions(request),
+        )
+        .await
+        {
+            // The namespace or the cluster has no archival.
+            Err(problem)
+                if matches!(
+                    problem.code,
+                    Some(tonic::Code::InvalidArgument | tonic::Code::FailedPrecondition)
+                ) =>
+            {
+                return Ok(None);
+            }
+            page => page?,
+        };
+
+        let links = self.links(ui);
+        if let Some(run) = page
+            .executions
+            .first()
+            .and_then(|info| info.execution.as_ref())
+        {
+            return Ok(Some(links.run(&run.workflow_id, &run.run_id)));
+        }
+        if page.next_page_token.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(
+            links.page("archived") + &parameters(&[("query", &filter)]),
+        ))
+    }
 }

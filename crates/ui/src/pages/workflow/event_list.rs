@@ -22,8 +22,8 @@ pub struct EventList<'a> {
     pub address: &'a str,
     pub params: &'a PageQuery,
     pub history: &'a Page,
-    /// The role that the user lacks to reset the run. The outer `None` is for an archived run or a document, which can
-    /// neither be reset nor listed newest first.
+    /// The role that the user lacks to reset the run. The outer `None` is for an archived run or a document, which
+    /// cannot be reset.
     pub reset: Option<MissingRole>,
 }
 
@@ -41,8 +41,8 @@ impl EventList<'_> {
 
     /// Renders the page of events in the chosen view, with links for view, order, download and paging.
     ///
-    /// An empty view is the compact one, and an empty order is oldest first. `reset` holds the role, if any, that the
-    /// user lacks to reset the run. It is `None` for an archived run or a file, which cannot be listed newest first.
+    /// An empty view is the compact one, and an empty order is oldest first. A document has neither another order nor
+    /// a download.
     pub fn markup(&self) -> Markup {
         let view = match self.params.view.as_str() {
             candidate @ ("full" | "json") => candidate,
@@ -63,12 +63,12 @@ impl EventList<'_> {
             div.bar-line {
                 h2 { "Events" }
                 div.tabs role="group" aria-label="How events are shown" { (tab("", "Compact")) (tab("full", "Full")) (tab("json", "JSON")) }
-                @if self.reset.is_some() {
+                @if self.address != DOCUMENT {
                     a.right href=(self.address(view, if order.is_empty() { "new" } else { "" }, "")) {
                         @if order.is_empty() { "Newest first" } @else { "Oldest first" }
                     }
+                    a href={ (self.address) "/history.json" } download { "Download" }
                 }
-                @if self.address != DOCUMENT { a.right[self.reset.is_none()] href={ (self.address) "/history.json" } download { "Download" } }
             }
             @match view {
                 "json" => (self.json()),

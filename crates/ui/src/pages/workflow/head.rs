@@ -32,6 +32,8 @@ pub struct Head<'a> {
     pub run_ref: &'a RunRef,
     pub described: &'a DescribeWorkflowExecutionResponse,
     pub context: &'a RequestContext,
+    /// An archived run has only its history tab. Of the actions only a fork works, which reads nothing but the history.
+    pub is_archived: bool,
 }
 
 impl Head<'_> {
@@ -61,21 +63,30 @@ impl Head<'_> {
         html! {
             @if let Some(done) = done { p.done role="status" { (done) } }
             div.title #summary-title data-region {
-                nav.crumbs aria-label="Breadcrumb" { a href=(self.run_ref.links(self.ui).workflows("")) { "Workflows" } }
+                nav.crumbs aria-label="Breadcrumb" {
+                    @if self.is_archived {
+                        a href=(self.run_ref.links(self.ui).page("archived")) { "Archived workflows" }
+                    } @else {
+                        a href=(self.run_ref.links(self.ui).workflows("")) { "Workflows" }
+                    }
+                }
                 h1.mono { (self.run_ref.workflow_id) }
                 (status(info.status()))
+                @if self.is_archived { span.tag { "archived" } }
                 @if self.described.workflow_extended_info.as_ref().is_some_and(|extended_info| extended_info.cancel_requested) && self.is_running() {
                     span.tag { "cancellation requested" }
                 }
             }
             (self.buttons())
             section.summary #summary data-region { (self.facts()) }
-            nav.tabs aria-label="About this run" {
+            @if self.is_archived {
+                p.muted #archived { "This run is past its retention. It is read from archival, and cannot be changed or queried." }
+            } @else { nav.tabs aria-label="About this run" {
                 (link("history", "", html! { "History" }))
                 (link("relations", "/relations", html! { "Relations" @if children > 0 { " " small { (children) } } }))
                 (link("queries", "/queries", html! { "Queries" }))
                 (link("stack", "/stack", html! { "Stack trace" }))
-            }
+            } }
         }
     }
 
@@ -104,6 +115,10 @@ impl Head<'_> {
                 button type="button" class=(class) popovertarget=(name) disabled[missing_role.is_some()] title=[&missing_role] { (label) }
             }
         };
+        if self.is_archived {
+            return html! { div.actions { (button("fork", "Fork", "")) } };
+        }
+
         let missing_roles: Vec<MissingRole> = METHODS
             .iter()
             .map(|(name, _)| self.missing_role(name))
@@ -276,7 +291,7 @@ impl Head<'_> {
         }
     }
 
-    /// The dialog whose form posts to `action`. It is left out if the user lacks the role.
+    /// The dialog whose form posts to `action`. It is left out if the action cannot work, or the user lacks the role.
     fn dialog(
         &self,
         action: &str,
@@ -286,7 +301,8 @@ impl Head<'_> {
         button: &str,
     ) -> Markup {
         let is_dangerous = matches!(action, "terminate" | "delete");
-        if self.missing_role(action).is_some() {
+        let is_possible = !self.is_archived || action == "fork";
+        if !is_possible || self.missing_role(action).is_some() {
             return html! {};
         }
 

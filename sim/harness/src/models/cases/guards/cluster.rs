@@ -175,14 +175,15 @@ pub(super) async fn skip_archival(trial: &Trial<'_>, skips: bool) -> Option<()> 
         trial,
         json!({"execution": {"workflow_id": trial.id, "run_id": started["run_id"]}}),
     );
+    // Without a run id, only the cluster is asked.
     let expired = Sight {
         method: "DescribeWorkflowExecution",
-        request,
+        request: in_own_namespace(trial, json!({"execution": trial.execution()})),
         pattern: json!({"refused": "NotFound"}),
     };
     trial.await_sight(&expired).await?;
 
-    let read = merged(expired.request, json!({trial.field(): skips}));
+    let read = merged(request, json!({trial.field(): skips}));
     let shown = trial
         .call_guarded("GetWorkflowExecutionHistory", read, !skips, Code::NotFound)
         .await?;
