@@ -61,10 +61,15 @@ jobs:
           tests/venv python tests/demo/demo.py --address 127.0.0.1:7233
           sudo apt-get purge -y mainstay
       - if: runner.os == 'Linux'
-        name: The image starts
+        name: The images start
         run: |
           docker load --input "$RUNNER_TEMP"/dist/*-image.tar
           docker run --rm mainstay --version
+          docker load --input "$RUNNER_TEMP"/dist/*-auto-setup.tar
+          docker run --detach --name auto-setup --env DB=postgres12 mainstay-auto-setup
+          timeout 60 sh -c 'until docker exec auto-setup tctl cluster health; do sleep 1; done'
+          docker exec auto-setup sh -ec 'temporal operator search-attribute list | grep -w CustomKeywordField'
+          docker rm --force --volumes auto-setup
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}

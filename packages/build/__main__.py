@@ -14,6 +14,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+import auto_setup
 import debian
 import image
 import npm
@@ -38,9 +39,10 @@ PARTS: dict[str, Callable[[Release], Path]] = {
     "wheel": wheel.make,
     "npm": npm.make,
     "image": image.make,
+    "auto-setup": auto_setup.make,
     "sbom": sbom,
 }
-OF_LINUX = ("deb", "image")
+OF_LINUX = ("deb", "image", "auto-setup")
 TOP = Path(__file__).resolve().parents[2]
 
 

@@ -16,21 +16,38 @@ from release import DESCRIPTION, NAME, Release, Trouble, run
 BASE = ("libc6", "libgcc-s1", "libstdc++6", "ca-certificates")
 KEPT = re.compile(r"(ld-linux[^/]*\.so\.\d|lib(c|m|gcc_s|stdc\+\+)\.so\.[\d.]+|share/doc/[^/]+/copyright)$")
 """What the server uses of them, a third."""
+STATUS = "var/lib/dpkg/status.d"
+"""Has the description of each package. Programs that look for known vulnerabilities read it."""
 USER = 1000
 DATA = "data"
 SETTINGS = f"etc/{NAME}/{NAME}.toml"
 FOR_START_DEV = ("MAINSTAY_IP=0.0.0.0", f"MAINSTAY_DB_FILENAME=/{DATA}")
 """It has names of its own. With the same directory, `mainstay health` and other commands in the container find either server."""
 PORTS = {"api": 7233, "web interface": 8233, "metrics": 9233}
+Layers = dict[str, list[Entry]]
+"""The files of each layer, by what the image's history calls it."""
 
 
 def make(release: Release) -> Path:
-    layers = [base(release), server(release)]
-    tars = [tar(layer, release.time) for layer in layers]
+    settings_file = Entry(SETTINGS, release.file(f"packages/image/{NAME}.toml"))
+    layers = {"Debian's packages": base(release), f"{NAME} {release.version}": [*server(release), settings_file]}
+    return write(release, NAME, "image", layers, container(release))
+
+
+def write(release: Release, name: str, suffix: str, layers: Layers, defaults: dict[str, Any]) -> Path:
+    """Writes the archive of the image `name`, whose file name ends with `suffix`. `defaults` says how its containers start."""
+    tars = [tar(layer, release.time) for layer in layers.values()]
     blobs = {name_of(packed): packed for packed in (zipped(data, release.level) for data in tars)}
     media = "application/vnd.oci.image"
     described = [{"mediaType": f"{media}.layer.v1.tar+gzip", **about} for about in map(describe, blobs.values())]
-    config = encode(settings(release, [f"sha256:{name_of(data)}" for data in tars]))
+    config = encode({
+        "architecture": release.machine.image,
+        "os": "linux",
+        "created": datetime.fromtimestamp(release.time, timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ"),
+        "config": defaults,
+        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{name_of(data)}" for data in tars]},
+        "history": [{"created_by": origin} for origin in layers],
+    })
     manifest = encode({
         "schemaVersion": 2,
         "mediaType": f"{media}.manifest.v1+json",
@@ -40,45 +57,32 @@ def make(release: Release) -> Path:
     tags = [release.version, "latest"]
     index = {"schemaVersion": 2, "manifests": [
         {"mediaType": f"{media}.manifest.v1+json", **describe(manifest), "annotations": {
-            "io.containerd.image.name": f"docker.io/library/{NAME}:{tag}",
+            "io.containerd.image.name": f"docker.io/library/{name}:{tag}",
             "org.opencontainers.image.ref.name": tag,
         }} for tag in tags
     ]}
-    older = [{"Config": blob(config), "RepoTags": [f"{NAME}:{tag}" for tag in tags], "Layers": [blob(data) for data in blobs.values()]}]
+    older = [{"Config": blob(config), "RepoTags": [f"{name}:{tag}" for tag in tags], "Layers": [blob(data) for data in blobs.values()]}]
     files = [
         Entry("oci-layout", encode({"imageLayoutVersion": "1.0.0"})),
         Entry("index.json", encode(index)),
         Entry("manifest.json", encode(older)),
         *(Entry(blob(data), data) for data in (config, manifest, *blobs.values())),
     ]
-    path = release.output / f"{NAME}-{release.version}-{release.machine.linux}-image.tar"
+    path = release.output / f"{NAME}-{release.version}-{release.machine.linux}-{suffix}.tar"
     path.write_bytes(tar(files, release.time))
     return path
 
 
 def base(release: Release) -> list[Entry]:
     """The libraries that the server needs, and the authorities that it believes when it calls others."""
-    packages = release.scratch / "packages"
-    packages.mkdir()
-    download(release, BASE, packages)
+    files = unpacked(release, BASE)
     # The licence of both libraries of GCC's is in a package of its own.
-    (libgcc,) = packages.glob("libgcc-s1_*.deb")
-    download(release, re.findall(r"gcc-\d+-base", run("dpkg-deb", "-f", libgcc, "Depends")), packages)
-    files, authorities = [], []
-    for package in sorted(packages.glob("*.deb")):
-        tree = release.scratch / "tree" / package.stem
-        tree.mkdir(parents=True)
-        run("dpkg-deb", "-x", package, tree)
-        name = package.name.split("_")[0]
-        # Programs that look for known vulnerabilities read this.
-        files.append(Entry(f"var/lib/dpkg/status.d/{name}", run("dpkg-deb", "-f", package).encode()))
-        for entry in read_folder(tree):
-            if KEPT.search(entry.path):
-                files.append(entry)
-            elif entry.path.endswith(".crt"):
-                authorities.append(entry.data or b"")
+    (libgcc,) = (entry.data or b"" for entry in files if entry.path == f"{STATUS}/libgcc-s1")
+    files += unpacked(release, sorted(set(re.findall(r"gcc-\d+-base", libgcc.decode()))))
+
+    authorities = [entry.data or b"" for entry in files if entry.path.endswith(".crt")]
     return [
-        *files,
+        *(entry for entry in files if KEPT.search(entry.path) or entry.path.startswith(f"{STATUS}/")),
         Entry("etc/ssl/certs/ca-certificates.crt", b"".join(sorted(authorities))),
         Entry("etc/os-release", Path("/etc/os-release").read_bytes()),
         Entry("etc/nsswitch.conf", b"hosts: files dns\n"),
@@ -86,6 +90,22 @@ def base(release: Release) -> list[Entry]:
         Entry("etc/group", f"root:x:0:\n{NAME}:x:{USER}:\n".encode()),
         folder("tmp", 0o1777),
     ]
+
+
+def unpacked(release: Release, names: Iterable[str]) -> list[Entry]:
+    """All files of these Debian packages, and their descriptions below `STATUS`. A package is downloaded once for all images."""
+    files = []
+    for name in names:
+        place = release.scratch / "packages" / name
+        if not place.exists():
+            place.mkdir(parents=True)
+            download(release, [name], place)
+            run("dpkg-deb", "-x", *place.glob("*.deb"), place / "tree")
+
+        (package,) = place.glob("*.deb")
+        files.append(Entry(f"{STATUS}/{name}", run("dpkg-deb", "-f", package).encode()))
+        files += read_folder(place / "tree")
+    return files
 
 
 def download(release: Release, names: Iterable[str], to: Path) -> None:
@@ -107,7 +127,6 @@ def download(release: Release, names: Iterable[str], to: Path) -> None:
 def server(release: Release) -> list[Entry]:
     return [
         program(f"usr/bin/{NAME}", release.stripped),
-        Entry(SETTINGS, release.file(f"packages/image/{NAME}.toml")),
         Entry(f"usr/share/doc/{NAME}/LICENSE", release.file("LICENSE")),
         Entry(f"usr/share/doc/{NAME}/THIRD-PARTY-NOTICES", release.notices),
         Entry(f"usr/share/doc/{NAME}/sbom.cdx.json", release.parts_list),
@@ -115,33 +134,26 @@ def server(release: Release) -> list[Entry]:
     ]
 
 
-def settings(release: Release, layers: list[str]) -> dict[str, Any]:
+def container(release: Release) -> dict[str, Any]:
     """How a container is started if nobody says more."""
     second = 10**9
     return {
-        "architecture": release.machine.image,
-        "os": "linux",
-        "created": datetime.fromtimestamp(release.time, timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ"),
-        "config": {
-            "User": f"{USER}:{USER}",
-            "WorkingDir": f"/{DATA}",
-            "Env": ["PATH=/usr/bin", f"MAINSTAY_CONFIG=/{SETTINGS}", f"MAINSTAY_DATA_DIR=/{DATA}", *FOR_START_DEV],
-            "Entrypoint": [f"/usr/bin/{NAME}"],
-            "Cmd": ["server", "start"],
-            "ExposedPorts": {f"{port}/tcp": {} for port in PORTS.values()},
-            "Volumes": {f"/{DATA}": {}},
-            # Docker's own; others pass it over.
-            "Healthcheck": {"Test": ["CMD", f"/usr/bin/{NAME}", "health"], "Interval": 10 * second, "Timeout": 6 * second,
-                            "StartPeriod": 60 * second, "Retries": 3},
-            "Labels": {
-                "org.opencontainers.image.title": NAME,
-                "org.opencontainers.image.description": DESCRIPTION,
-                "org.opencontainers.image.version": release.version,
-                "org.opencontainers.image.licenses": "Apache-2.0",
-            },
+        "User": f"{USER}:{USER}",
+        "WorkingDir": f"/{DATA}",
+        "Env": ["PATH=/usr/bin", f"MAINSTAY_CONFIG=/{SETTINGS}", f"MAINSTAY_DATA_DIR=/{DATA}", *FOR_START_DEV],
+        "Entrypoint": [f"/usr/bin/{NAME}"],
+        "Cmd": ["server", "start"],
+        "ExposedPorts": {f"{port}/tcp": {} for port in PORTS.values()},
+        "Volumes": {f"/{DATA}": {}},
+        # Docker's own; others pass it over.
+        "Healthcheck": {"Test": ["CMD", f"/usr/bin/{NAME}", "health"], "Interval": 10 * second, "Timeout": 6 * second,
+                        "StartPeriod": 60 * second, "Retries": 3},
+        "Labels": {
+            "org.opencontainers.image.title": NAME,
+            "org.opencontainers.image.description": DESCRIPTION,
+            "org.opencontainers.image.version": release.version,
+            "org.opencontainers.image.licenses": "Apache-2.0",
         },
-        "rootfs": {"type": "layers", "diff_ids": layers},
-        "history": [{"created_by": "Debian's packages"}, {"created_by": f"{NAME} {release.version}"}],
     }
 
 

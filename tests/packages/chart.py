@@ -31,6 +31,7 @@ EVERYTHING: Object = {
     "clusterDomain": "corp.internal",
     "hosts": ["flows.example", "192.0.2.7"],
     "service": {"type": "LoadBalancer", "annotations": {"internal": "true"}},
+    "namespaces": [{"name": "billing", "retention": "30d", "data": {"team": "payments"}, "searchAttributes": {"Customer": "Keyword"}}],
     "settings": 'shards = 2\n[log]\nlevel = "warn"\nformat = "text"\n',
     "env": [{"name": "AWS_REGION", "value": "eu-central-1"}],
     "volumes": [{"name": "rules", "configMap": {"name": "rules"}}],

@@ -116,6 +116,8 @@ def test_the_rules_of_a_release_see_only_its_own_nodes(everything: dict[str, Obj
 @pytest.mark.parametrize(("values", "named"), [
     ({"replica": 5}, "replica"),
     ({"settings": "metrics-port = 1"}, "must not have metrics-port"),
+    ({"namespaces": [{"name": "a", "searchAttributes": {"A": "Word"}}]}, "searchAttributes"),
+    ({"namespaces": [{"name": "a"}], "settings": 'namespace = ["b"]'}, "must not have namespace"),
     ({"replicas": 2}, "replicas"),
     ({"storage": {"size": "20 GB"}}, "size"),
     ({"image": {"tag": 1.1}}, "tag"),

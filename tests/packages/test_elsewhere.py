@@ -1,17 +1,16 @@
 """The packages that need no package manager of the system: each on a clean one, and there an SDK's worker runs a workflow."""
 
-import json
 import os
 import shutil
 import subprocess
 import sys
 import sysconfig
-import tarfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from container import Image
 from machine import WITHIN_S, Machine
 from support import free_port
 from work import RESULT
@@ -117,15 +116,8 @@ const { TestWorkflowEnvironment } = require('@temporalio/testing');
 def test_the_image_as_docker_starts_it(tmp_path: Path, the: Callable[[str], Path]) -> None:
     if os.geteuid() != 0:
         pytest.skip("only root can start a program in another root")
-    archive, top = tmp_path / "image", tmp_path / "top"
-    with tarfile.open(the("*-image.tar")) as packed:
-        packed.extractall(archive, filter="data")
-    (image,) = json.loads((archive / "manifest.json").read_text())
-    for layer in image["Layers"]:
-        with tarfile.open(archive / layer) as packed:
-            packed.extractall(top, filter="tar")
-    settings = json.loads((archive / image["Config"]).read_text())["config"]
-    variables = dict(variable.split("=", 1) for variable in settings["Env"])
+    image = Image.unpack(the("*-image.tar"), tmp_path)
+    top, settings, variables = image.top, image.settings, image.variables
 
     def within(*command: str) -> list[str | Path]:
         return ["/usr/sbin/chroot", f"--userspec={settings['User']}", top, *command]

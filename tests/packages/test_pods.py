@@ -48,7 +48,8 @@ def status(port: int, name: str, path: str, authority: bytes, key: str) -> int:
 @pytest.mark.parametrize("cert_manager", [False, True], ids=["certificates.sh", "cert-manager"])
 def test_the_pods_form_a_cluster_that_is_browsed_scraped_and_backed_up(cert_manager: bool, tmp_path: Path) -> None:
     on = {"enabled": True}
-    objects = render({"certManager": {"enabled": cert_manager}, "hosts": ["flows.example"], "settings": "shards = 1", "backup": on, "serviceMonitor": on})
+    objects = render({"certManager": {"enabled": cert_manager}, "hosts": ["flows.example"], "settings": "shards = 1", "backup": on, "serviceMonitor": on,
+                      "namespaces": [{"name": "billing", "searchAttributes": {"Customer": "Keyword"}}]})
     sources = issued(objects) if cert_manager else from_the_script(tmp_path)
     sources["mainstay"] = {name: text.encode() for name, text in objects["ConfigMap/mainstay"]["data"].items()}
     pods = [Pod(objects["StatefulSet/mainstay"]["spec"]["template"]["spec"], f"mainstay-{n}", sources, tmp_path / str(n)) for n in range(3)]
@@ -63,6 +64,8 @@ def test_the_pods_form_a_cluster_that_is_browsed_scraped_and_backed_up(cert_mana
         for pod in pods:
             until(lambda pod=pod: pod.run(server.binary(), "health"), lambda ended: ended.returncode == 0, what="a node serves",
                   within_s=WITHIN_S)
+            declared = pod.run(server.binary(), "query", "--namespace", "billing", "Customer = 'ada'")
+            assert declared.returncode == 0, declared.stderr
         key = pods[0].run(server.binary(), "auth", "key", "create", "ops", "--grant", "cluster:admin", "--ttl", "1d").stdout.strip()
         assert key
 

@@ -26,6 +26,20 @@ pub enum MethodKind {
 /// Named values of an audit event. They never hold payloads or secrets.
 pub type AuditValues = BTreeMap<&'static str, String>;
 
+/// A duration in the largest unit that divides it, such as `30d` or `90m`. Empty for zero, which means "not set".
+#[must_use]
+pub fn duration_text(seconds: u64) -> String {
+    if seconds == 0 {
+        return String::new();
+    }
+
+    let (size, unit) = [(86_400, 'd'), (3_600, 'h'), (60, 'm')]
+        .into_iter()
+        .find(|(size, _)| seconds.is_multiple_of(*size))
+        .unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / size)
+}
+
 /// What a call did, beyond its method and its subject.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AuditDetails {

@@ -16,6 +16,7 @@ mod closing;
 mod compression;
 mod cork;
 mod deadline;
+mod declaration;
 mod exchange;
 mod framing;
 mod health;
@@ -43,6 +44,7 @@ mod unimplemented;
 mod validate;
 mod workflow_service;
 
+pub use declaration::{Declaration, DeclarationError};
 pub use health::ALL_SHARDS_SERVICE;
 pub use nexus_http::LazyBody;
 pub use overrides::{NamespaceOverrides, NamespaceSettings};

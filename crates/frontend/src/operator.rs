@@ -13,6 +13,7 @@ use mainstay_api::temporal::enums::v1::{IndexedValueType as Type, NamespaceState
 use mainstay_api::temporal::operatorservice::v1::*;
 use mainstay_base::limits::ID_LENGTH_MAX;
 use mainstay_engine::Error;
+use mainstay_node::namespace_record::ATTRIBUTES_PER_TYPE_MAX;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 use tonic::Status;
@@ -28,8 +29,6 @@ use crate::validate;
 use crate::workflow_service::{CLUSTER, Frontend};
 use mainstay_engine::search_attributes::{PREDEFINED, SYSTEM, type_name};
 
-/// How many custom attributes of each type a namespace can have.
-const ATTRIBUTES_PER_TYPE_MAX: usize = 100;
 /// How many columns of each type Temporal's SQL stores have.
 const POOL: [(Type, usize); 7] = [
     (Type::Bool, 3),
@@ -271,7 +270,7 @@ fn is_built_in(name: &str) -> bool {
 }
 
 /// Whether a custom attribute must not have this name.
-fn is_reserved(name: &str) -> bool {
+pub(crate) fn is_reserved(name: &str) -> bool {
     is_built_in(name) || RESERVED.contains(&name) || name.starts_with(RESERVED_PREFIX)
 }
 
@@ -292,7 +291,11 @@ fn add_attributes(
 }
 
 /// Adds one custom attribute, without a column. An attribute that exists keeps its type. An empty name is ignored.
-fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> CallResult<()> {
+pub(crate) fn add_attribute(
+    record: &mut NamespaceRecord,
+    name: &str,
+    kind: Type,
+) -> CallResult<()> {
     if name.is_empty() || record.search_attributes.contains_key(name) {
         return Ok(());
     }

@@ -1,18 +1,15 @@
 //! What a node is started with: its settings, its stores and its place in a cluster. And why a start may fail.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_access::audit::AuditSink;
 use mainstay_api::admin::ArchiveStatus;
-use mainstay_api::record::MemberRecord;
-use mainstay_api::temporal::enums::v1::IndexedValueType;
+use mainstay_api::record::{MemberRecord, NamespaceRecord};
 use mainstay_base::time::NANOS_PER_DAY;
 use mainstay_base::{Failpoint, Limits, Live, NamespaceLimits};
 use mainstay_consensus::Peers;
 use mainstay_deployments::Settings;
-use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_runtime::http_client::HttpClient;
 use mainstay_storage::{Budget, LogStore, StateStore, StorageError};
@@ -132,11 +129,12 @@ pub struct Config {
     pub awaits_promotion_check: bool,
     /// How large the stores may become.
     pub budget: Budget,
-    /// Namespaces that are created at the start if they do not exist.
-    pub namespaces: Vec<String>,
-    /// Custom search attributes of those namespaces.
-    pub search_attributes: BTreeMap<String, IndexedValueType>,
-    /// Retention of new ones of those namespaces, in nanoseconds.
+    /// The declared namespaces, which are created or completed at the start. A record has a name, and may have a retention,
+    /// search attributes, and data with what follows from it.
+    pub namespaces: Vec<NamespaceRecord>,
+    /// A declaration of data alone, for each namespace that is registered through this node.
+    pub for_registered: NamespaceRecord,
+    /// The retention of a new namespace whose declaration has none, in nanoseconds.
     pub retention_ns: i64,
     /// How many queries one workflow task may carry.
     pub buffered_queries_max: usize,
@@ -184,8 +182,8 @@ impl Default for Config {
             archive: Arc::default(),
             awaits_promotion_check: false,
             budget: Budget::default(),
-            namespaces: vec!["default".into()],
-            search_attributes: BTreeMap::new(),
+            namespaces: vec![default_namespace()],
+            for_registered: NamespaceRecord::default(),
             retention_ns: NANOS_PER_DAY,
             buffered_queries_max: 1,
             limits: Live::default(),
@@ -202,6 +200,15 @@ impl Default for Config {
             failpoint: Failpoint::default(),
             apply_failpoint: None,
         }
+    }
+}
+
+/// The declaration of the namespace that every cluster has, if an operator adds nothing to it.
+#[must_use]
+pub fn default_namespace() -> NamespaceRecord {
+    NamespaceRecord {
+        name: "default".into(),
+        ..NamespaceRecord::default()
     }
 }
 
@@ -239,12 +246,4 @@ pub enum StartError {
     /// The state cannot be read.
     #[error("the state cannot be read: {0}")]
     Storage(#[from] StorageError),
-    /// A configured namespace could not be created.
-    #[error("namespace {name}: {source}")]
-    Namespace {
-        /// Its name.
-        name: String,
-        /// Why.
-        source: Error,
-    },
 }

@@ -36,6 +36,7 @@ mod lists;
 mod memory_audit;
 mod metadata;
 pub mod metrics;
+pub mod namespace_record;
 mod namespace_registry;
 mod nexus;
 mod node;
@@ -68,7 +69,7 @@ pub use cluster::upgrade::LEVEL_RISES_AFTER;
 pub use cluster::usable::without_usable_replica;
 pub use config::{
     ArchiveNote, ClusterContext, Config, NexusConfig, REPLICAS, Remarks, Scaling, StartError,
-    Stores,
+    Stores, default_namespace,
 };
 pub use discard_log::DiscardLog;
 pub use evidence::{Checkpoint, EvidenceStore};

@@ -1,6 +1,7 @@
 //! The namespaces in memory, and which revision of each every shard's log has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};
 
 use mainstay_api::record::NamespaceRecord;
@@ -51,6 +52,8 @@ pub(crate) struct Registry {
     index: Mutex<NamespaceIndex>,
     /// See [`Registry::await_turn_to_put`]. By group and namespace id, for as long as a task has or awaits the turn.
     puts: Mutex<BTreeMap<(u32, String), Weak<Turn>>>,
+    /// Whether the namespaces that this node declares were found complete since its start.
+    pub(crate) has_declared: AtomicBool,
 }
 
 impl Registry {

@@ -1,14 +1,10 @@
 //! Starts and stops a node: opens the groups, fills the memory from their rows, and begins the work in the background.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use mainstay_api::command_gate::Condition;
-use mainstay_api::record::NamespaceRecord;
-use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_base::{Knob, features};
 use mainstay_consensus::Log;
 use mainstay_consensus::peer::{CALL_SERVICE, WAIT_SERVICE};
@@ -33,7 +29,7 @@ use crate::group_opener::GroupOpener;
 use crate::groups;
 use crate::jobs::{batches, delete_namespace, drainage, namespace_holds};
 use crate::leader::{cache_check, discards, loader, outbox, takeover, timers};
-use crate::metadata::{access, namespaces};
+use crate::metadata::{access, declared};
 use crate::nexus::outbound;
 use crate::node::{AccessLease, Inner, NODE_ID, Node};
 use crate::peer_server::PeerServer;
@@ -47,9 +43,6 @@ use crate::upkeep::{clock_history, disk_space, flush, load_samples, scheduling_l
 
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
 const MEET_TIMEOUT: Knob<Duration> = Knob::near("start: meet within", Duration::from_secs(20));
-/// How often a node that has started without its configured namespaces tries to create them.
-const NAMESPACES_RETRY: Knob<Duration> =
-    Knob::near("start: namespaces retry", Duration::from_secs(1));
 /// The most bytes in one generation of a shard's row cache, before [`cache_factor`]. The cache has two generations. A
 /// running workflow has a few kilobytes of rows.
 const RECENT_BYTES: Knob<usize> =
@@ -71,11 +64,8 @@ impl<R: Runtime> Node<R> {
             loader::load_if_requested(&node, group).await?;
         }
 
-        if postpones_namespaces(&node) {
-            postpone_namespaces(&node);
-        } else {
-            ensure_configured_namespaces(&node).await?;
-        }
+        declare_namespaces(&node).await;
+        declared::finish_later(&node);
 
         node.state().has_met.store(true, Ordering::Release);
         begin(&node);
@@ -179,7 +169,8 @@ async fn stand_for_first_elections<R: Runtime>(node: &Node<R>) -> Result<(), Sta
     Ok(())
 }
 
-/// Returns when the members' record contains this node, the configured namespaces exist, and this node knows who may do what.
+/// Returns when the members' record contains this node, the declared namespaces exist or must wait for the end of
+/// a hold, and this node knows who may do what.
 async fn meet<R: Runtime>(node: &Node<R>) {
     while !node.is_stopped() {
         let known = node.state().members.now();
@@ -191,60 +182,27 @@ async fn meet<R: Runtime>(node: &Node<R>) {
             .members
             .iter()
             .any(|member| me == Some((member.node_id, member.incarnation)));
-        // If the node needs a lease on the backup archive, it gets that only after its start. The configured namespaces
-        // are created then.
-        let postpones_namespaces = postpones_namespaces(node);
 
-        if registered
-            && (postpones_namespaces || ensure_configured_namespaces(node).await.is_ok())
-            && access::renew_lease(node).await.is_ok()
-        {
-            node.state().has_met.store(true, Ordering::Release);
-            if postpones_namespaces {
-                postpone_namespaces(node);
+        // A replica that has this start's registration has also every namespace that was stored before the start.
+        if registered {
+            declare_namespaces(node).await;
+            if declared::problem(node).is_none() && access::renew_lease(node).await.is_ok() {
+                node.state().has_met.store(true, Ordering::Release);
+                declared::finish_later(node);
+                return;
             }
-            return;
         }
 
         R::sleep(Knob::near("start: wait in meet", Duration::from_millis(50)).get()).await;
     }
 }
 
-/// Whether the configured namespaces must be created after the start, because the cluster works with a lease.
-///
-/// A node gets its lease on the archive only after its start, and none while the bucket is away. It must serve reads
-/// and `backup stop` meanwhile.
-fn postpones_namespaces<R: Runtime>(node: &Node<R>) -> bool {
+/// Tries once to create and complete the declared namespaces.
+async fn declare_namespaces<R: Runtime>(node: &Node<R>) {
     // The rows may have had a lease that the log has ended since. The archiver, which would notice that, does not run yet.
     node.drop_unneeded_archive_lease();
 
-    node.archive_record()
-        .is_some_and(|archive| archive.lease_s != 0)
-}
-
-/// Spawns the task that creates the configured namespaces once the node has its lease.
-fn postpone_namespaces<R: Runtime>(node: &Node<R>) {
-    R::spawn_supervised(
-        "configured namespaces",
-        ensure_namespaces_with_lease(node.clone()),
-    );
-}
-
-/// Creates the configured namespaces as soon as the node has its lease on the archive.
-async fn ensure_namespaces_with_lease<R: Runtime>(node: Node<R>) {
-    let is_about_lease = |hold| {
-        matches!(
-            hold,
-            Condition::PromotionUnchecked | Condition::LeaseExpired
-        )
-    };
-
-    while node.every(NAMESPACES_RETRY.get()).await {
-        let has_lease = node.holds().find(is_about_lease).is_none();
-        if has_lease && ensure_configured_namespaces(&node).await.is_ok() {
-            return;
-        }
-    }
+    declared::attempt(node).await;
 }
 
 /// A write-back cache over the row cache, which counts the changes of rows in a metric.
@@ -522,52 +480,6 @@ fn load<R: Runtime>(node: &Node<R>) -> Result<(), StorageError> {
         node.state()
             .load(group, &started.machine().shard, node.now())?;
         node.advance_clock_to(started.machine().shard.now()?);
-    }
-    Ok(())
-}
-
-/// Creates the namespaces that the configuration names, and adds its search attributes to those that exist.
-async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), StartError> {
-    let attributes = node
-        .0
-        .config
-        .search_attributes
-        .iter()
-        .map(|(name, kind)| (name.clone(), *kind as i32));
-    let attributes: BTreeMap<String, i32> = attributes.collect();
-
-    for name in node.0.config.namespaces.clone() {
-        let record = match node.state().registry.by_name(&name) {
-            None => NamespaceRecord {
-                name: name.clone(),
-                state: NamespaceState::Registered as i32,
-                retention_ns: node.0.config.retention_ns,
-                search_attributes: attributes.clone(),
-                ..NamespaceRecord::default()
-            },
-            Some(existing)
-                if attributes
-                    .iter()
-                    .any(|(key, kind)| existing.search_attributes.get(key) != Some(kind)) =>
-            {
-                let mut record = (*existing).clone();
-                record.search_attributes.extend(attributes.clone());
-                record
-            }
-            Some(_) => continue,
-        };
-
-        // A fence stops a primary cluster from changing, so that its standby can take over.
-        if node.state().holds.active_fence().is_some() {
-            tracing::warn!(
-                namespace = name,
-                "the cluster is fenced, so a configured namespace is not created or changed"
-            );
-            continue;
-        }
-
-        let stored = namespaces::change_namespace(node, record).await;
-        stored.map_err(|source| StartError::Namespace { name, source })?;
     }
     Ok(())
 }

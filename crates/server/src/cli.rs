@@ -176,7 +176,7 @@ mod tests {
             (Some(LogLevel::Warn), LogFormat::Pretty)
         );
         assert_eq!(
-            (dev.port, dev.namespace, dev.ip.as_str()),
+            (dev.port, dev.declared.namespace, dev.ip.as_str()),
             (7, vec!["n".to_owned()], "127.0.0.1")
         );
         assert_eq!(dev.dynamic_config_value.len(), 2);
@@ -191,7 +191,7 @@ mod tests {
             --sqlite-pragma a=b --log-config --color never",
         );
         assert_eq!(
-            (dev.namespace.len(), dev.headless, dev.log_config),
+            (dev.declared.namespace.len(), dev.headless, dev.log_config),
             (2, true, true)
         );
         assert_eq!(dev.http.http_port, Some(2));

@@ -61,6 +61,11 @@ pub fn main() -> ExitCode {
         return ExitCode::from(USAGE);
     }
 
+    // The stand-ins for Temporal's commands have those commands' flags, and none of ours.
+    if typed[1] == commands::stand_in::COMMAND {
+        return commands::stand_in::run(&typed[2..]);
+    }
+
     let (cli, sources) = match parse(typed.clone(), config::of_process()) {
         Ok(parsed) => parsed,
         Err(error) => return error.print(&Cli::command()),

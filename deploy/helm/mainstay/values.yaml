@@ -50,6 +50,13 @@ service:
 http:
   enabled: false
 
+# Namespaces to create, and what to add to them. Nothing that exists is changed or deleted. For example:
+#   - name: billing
+#     retention: 30d
+#     data: { team: payments }
+#     searchAttributes: { Customer: Keyword }
+namespaces: []
+
 # TOML that is merged into mainstay.toml. `mainstay config example` prints all settings.
 settings: ""
 # Additions to the nodes' pods, in Kubernetes' own formats.

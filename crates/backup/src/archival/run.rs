@@ -87,6 +87,7 @@ impl ArchivedRun {
         HistoryPage {
             history: RawHistory { events },
             next,
+            nexus_context: RawHistory::nexus_context_of(&self.events).map(Box::new),
         }
     }
 }

@@ -11,7 +11,7 @@ mod call;
 mod deployments;
 mod follow;
 mod history;
-mod namespaces;
+pub(crate) mod namespaces;
 mod nexus_operations;
 mod nexus_tasks;
 mod options;

@@ -21,10 +21,10 @@ use mainstay_base::limits::{LIST_PAGE_SIZE_MAX, NAMESPACE_SIZE_MAX};
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{Knob, RunId, Timestamp};
 use mainstay_engine::Error;
+use mainstay_node::namespace_record::{LOST_WORKER_TIMEOUT, user_data_size};
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 use mainstay_visibility::parse_duration;
-use prost::Message;
 use prost_types::Duration;
 
 use super::{Call, Frontend, archival};
@@ -40,9 +40,8 @@ const SYSTEM_NAMESPACE_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
 const RETENTION_MIN: Knob<i64> =
     Knob::new("namespace: shortest retention", 3600 * SECOND, &[SECOND]);
 /// A longer retention is cut to a hundred years.
-const RETENTION_MAX: i64 = 876_000 * 3600 * SECOND;
-/// The key in a namespace's data that sets after how long the attempts of a silent worker are retried. A node remembers a worker for five minutes.
-const LOST_WORKER_TIMEOUT: &str = "mainstay.lostWorkerTimeout";
+pub(crate) const RETENTION_MAX: i64 = 876_000 * 3600 * SECOND;
+/// The longest timeout of a silent worker. A node remembers a worker for five minutes.
 const LOST_WORKER_TIMEOUT_MAX: i64 = 240 * SECOND;
 const PAGE_SIZE_MAX: usize = 1_000;
 /// What a description has beyond its namespace's record, in bytes.
@@ -285,22 +284,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         configured.map_or(RETENTION_MIN.get(), |least| least.max(SECOND))
     }
 
-    /// Parses [`LOST_WORKER_TIMEOUT`] from a namespace's data, in nanoseconds. `None` if the key is not there, and 0 for off.
+    /// Like [`parse_lost_worker_timeout`], but fails if the cluster's feature level has no such timeout.
     fn lost_worker_timeout(&self, data: &BTreeMap<String, String>) -> CallResult<Option<i64>> {
-        let nanos = match data.get(LOST_WORKER_TIMEOUT).map(|text| text.trim()) {
-            None => return Ok(None),
-            Some("" | "0" | "off") => return Ok(Some(0)),
-            Some(text) => parse_duration(text)
-                .ok()
-                .filter(|nanos| (SECOND..=LOST_WORKER_TIMEOUT_MAX).contains(nanos)),
-        };
-
-        self.require_activity_controls(LOST_WORKER_TIMEOUT)?;
-        nanos.map(Some).ok_or_else(|| {
-            invalid(format!(
-                "{LOST_WORKER_TIMEOUT} must be between 1s and 4m, such as 30s, or off"
-            ))
-        })
+        let parsed = parse_lost_worker_timeout(data);
+        if !matches!(parsed, Ok(None | Some(0))) {
+            self.require_activity_controls(LOST_WORKER_TIMEOUT)?;
+        }
+        parsed
     }
 
     /// Reads a namespace by its name, applies `change`, and stores the result. `change` may be called several times.
@@ -448,20 +438,26 @@ fn system_namespace() -> Namespace {
     })
 }
 
-/// The encoded size of what users put into a namespace. Limits of task queues, rules and a migration have bounds of their own.
-fn user_data_size(record: &NamespaceRecord) -> usize {
-    NamespaceRecord {
-        retention_ns: 0,
-        revision: 0,
-        queue_limits: BTreeMap::new(),
-        rules: Vec::new(),
-        migration: None,
-        ..record.clone()
-    }
-    .encoded_len()
+/// Parses [`LOST_WORKER_TIMEOUT`] from a namespace's data, in nanoseconds. `None` if the key is not there, and 0 for off.
+pub(crate) fn parse_lost_worker_timeout(
+    data: &BTreeMap<String, String>,
+) -> CallResult<Option<i64>> {
+    let nanos = match data.get(LOST_WORKER_TIMEOUT).map(|text| text.trim()) {
+        None => return Ok(None),
+        Some("" | "0" | "off") => return Ok(Some(0)),
+        Some(text) => parse_duration(text)
+            .ok()
+            .filter(|nanos| (SECOND..=LOST_WORKER_TIMEOUT_MAX).contains(nanos)),
+    };
+
+    nanos.map(Some).ok_or_else(|| {
+        invalid(format!(
+            "{LOST_WORKER_TIMEOUT} must be between 1s and 4m, such as 30s, or off"
+        ))
+    })
 }
 
-fn check_size(record: &NamespaceRecord) -> CallResult<()> {
+pub(crate) fn check_size(record: &NamespaceRecord) -> CallResult<()> {
     let field = "the namespace with its description, data, bad_binaries and search attributes";
     validate::at_most(field, user_data_size(record), "bytes", NAMESPACE_SIZE_MAX)
 }

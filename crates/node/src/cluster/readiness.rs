@@ -15,7 +15,7 @@ use mainstay_shard::{METADATA_GROUP, replicas_of};
 
 use crate::cluster::catch_up;
 use crate::cluster::members::ONE_WAY_AFTER;
-use crate::metadata::access;
+use crate::metadata::{access, declared};
 use crate::node::Node;
 use crate::routing::leader_calls::reaches;
 use crate::state::health::Findings;
@@ -36,6 +36,7 @@ pub struct NodeReadiness {
     /// What is wrong with its disk or its peer port.
     pub machine: Option<String>,
     /// Why it cannot use the metadata group, without which it knows neither where calls go nor who may make them.
+    /// Or which of its declared namespaces the metadata lack.
     pub metadata: Option<String>,
     /// Which of its replicas have not caught up since it started.
     pub replicas: Option<String>,
@@ -55,7 +56,7 @@ impl<R: Runtime> Node<R> {
     pub fn own_readiness(&self) -> NodeReadiness {
         NodeReadiness {
             machine: machine_problem(&self.state().health.now()),
-            metadata: metadata_problem(self),
+            metadata: metadata_problem(self).or_else(|| declared::problem(self)),
             replicas: catch_up::problem(self),
         }
     }

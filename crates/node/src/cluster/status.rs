@@ -14,6 +14,7 @@ use crate::backup::restore_point::last_backup;
 use crate::cluster::{autoscaler, check, clock_check, readiness, replica_planner, set_aside};
 use crate::config::Remarks;
 use crate::lock;
+use crate::metadata::declared;
 use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::{full_disks, leader_calls};
@@ -59,6 +60,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
             .collect(),
         remarks: remarks
             .into_iter()
+            .chain(declared::remarks(node))
             .chain(node.config().discards.remark())
             .chain(node.0.retention_clock.history().remark())
             .collect(),

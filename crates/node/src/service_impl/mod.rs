@@ -59,7 +59,7 @@ impl<R: Runtime> Service for Node<R> {
 
     fn no_namespace(&self, named: &str) -> Error {
         if self.state().has_met.load(Ordering::Acquire) {
-            return Error::NamespaceNotFound(named.into());
+            return crate::metadata::declared::unknown_namespace(self, named);
         }
 
         // The node's metadata may be out of date, and clients do not retry after "not found".

@@ -16,6 +16,7 @@ pub mod namespace;
 pub mod nexus;
 pub mod query;
 pub mod replay;
+pub mod stand_in;
 pub mod standby;
 mod supervised;
 pub mod task_queue;

@@ -7,6 +7,7 @@ use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 
 use super::auth::AuthFlags;
+use super::declarations::DeclarationFlags;
 use super::http::HttpFlags;
 use super::nexus::NexusFlags;
 use super::ops::OpsFlags;
@@ -32,19 +33,14 @@ pub struct StartDev {
     /// Persists the data in this directory. Without it, the data is deleted when the server stops.
     #[arg(long, short = 'f', value_name = "DIRECTORY")]
     pub db_filename: Option<PathBuf>,
-    /// A namespace to create besides `default`. Repeatable.
-    #[arg(long, short = 'n')]
-    pub namespace: Vec<String>,
     /// Port of the gRPC API.
     #[arg(long, short = 'p', default_value_t = 7233)]
     pub port: u16,
     /// Address to listen on.
     #[arg(long, default_value = "localhost")]
     pub ip: String,
-    /// A search attribute of the default namespace, as Name=Type. Repeatable.
-    /// Types: Text, Keyword, Int, Double, Bool, Datetime, KeywordList.
-    #[arg(long, value_name = "NAME=TYPE")]
-    pub search_attribute: Vec<String>,
+    #[command(flatten)]
+    pub declared: DeclarationFlags,
     /// A value of Temporal's dynamic configuration, as KEY=JSON, such as the rate limit frontend.namespaceRPS=1000.
     /// Unknown keys are ignored. Repeatable.
     #[arg(long, value_name = "KEY=JSON")]
@@ -167,6 +163,8 @@ pub struct Start {
     pub bootstrap_expect: Option<u32>,
     #[command(flatten)]
     pub new: NewCluster,
+    #[command(flatten)]
+    pub declared: DeclarationFlags,
     /// Leaves splits to `mainstay cluster split-shard`. One node with this flag turns automatic splits off for its cluster.
     #[arg(long)]
     pub no_auto_split: bool,

@@ -10,6 +10,7 @@ mod apply_failpoint;
 pub mod audit;
 pub mod auth;
 mod certificates;
+pub mod declarations;
 pub mod dynamic_config;
 mod error;
 pub mod flags;
@@ -449,8 +450,8 @@ fn node_config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> 
         shards: identity.shards,
         scaling: settings.scaling.into(),
         budget: settings.budget,
-        namespaces: settings.namespaces.clone(),
-        search_attributes: settings.search_attributes.clone(),
+        namespaces: settings.declared.namespaces.clone(),
+        for_registered: settings.declared.for_registered.clone(),
         limits: settings.reload.tuning.limits.clone(),
         namespace_limits: settings.reload.tuning.overrides.limits.clone(),
         deployments: settings.reload.tuning.deployments.clone(),

@@ -1,12 +1,10 @@
 //! What a server needs to know, made from the flags of either start command. Everything that can be wrong with a flag
 //! is found here, before anything is touched.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
-use mainstay_api::temporal::enums::v1::IndexedValueType;
 use mainstay_node::{REPLICAS, Scaling};
 use mainstay_storage::Budget;
 use thiserror::Error;
@@ -14,6 +12,7 @@ use thiserror::Error;
 pub use super::addresses::resolve;
 use super::addresses::{self, AddressError};
 use super::auth::AuthFlags;
+use super::declarations::{Declarations, DeclarationsError};
 use super::dynamic_config::{DynamicConfig, ValueError, development_defaults};
 use super::flags::{Budgets, ServerCommand, Start, StartDev};
 use super::http::HttpSettings;
@@ -38,6 +37,8 @@ const DISK_BUDGET_MIN_BYTES: u64 = 48 << 20;
 pub enum SettingsError {
     #[error(transparent)]
     Address(#[from] AddressError),
+    #[error(transparent)]
+    Declarations(#[from] DeclarationsError),
     #[error(transparent)]
     DynamicValue(#[from] ValueError),
     #[error(transparent)]
@@ -68,10 +69,6 @@ pub enum SettingsError {
     )]
     AdvertiseRequired,
     #[error(
-        "--search-attribute {pair} is not Name=Type with one of Text, Keyword, Int, Double, Bool, Datetime, KeywordList"
-    )]
-    InvalidSearchAttribute { pair: String },
-    #[error(
         "--ui-codec-include-credentials needs --ui-codec-endpoint: no other codec server gets them"
     )]
     CodecCredentialsWithoutEndpoint,
@@ -100,9 +97,7 @@ pub struct Settings {
     pub memory: Option<u64>,
     /// The number of tokio's worker threads.
     pub worker_threads: usize,
-    pub namespaces: Vec<String>,
-    /// The custom search attributes of `namespaces`.
-    pub search_attributes: BTreeMap<String, IndexedValueType>,
+    pub declared: Declarations,
     /// Values of the dynamic configuration as KEY=JSON, each of them valid.
     pub dynamic_values: Vec<String>,
     /// Defaults of the dynamic configuration as KEY=JSON. Its file and `dynamic_values` override them.
@@ -211,7 +206,8 @@ impl Settings {
     /// From the flags of `server start-dev`.
     fn dev(global: &Global, flags: StartDev) -> Result<Self, SettingsError> {
         let dynamic = DynamicConfig::parse(&flags.dynamic_config_value)?;
-        let warnings = dynamic.warnings();
+        let declared = flags.declared.declarations()?;
+        let warnings = [dynamic.warnings(), declared.warnings.clone()].concat();
         let mut remarks = dynamic.remarks();
         for flag in flags.ignored.given() {
             remarks.push(format!("{flag} has no effect so far"));
@@ -245,8 +241,7 @@ impl Settings {
             budget: budget(&flags.budgets)?,
             memory: memory(&flags.budgets)?,
             worker_threads: worker_threads(&flags.budgets),
-            namespaces: namespaces(flags.namespace),
-            search_attributes: search_attributes(&flags.search_attribute)?,
+            declared,
             cluster: None,
             stop_with_stdin: false,
             chaos: flags.chaos,
@@ -297,7 +292,9 @@ impl Settings {
         let reminders = policy.reminders(&client_ports, peers, flags.tls.peer_tls);
 
         // An invalid `--join` address is only a warning, since the others may still lead to the cluster.
-        let warnings = addresses::unreachable_of(flags.join.iter().map(String::as_str));
+        let mut warnings = addresses::unreachable_of(flags.join.iter().map(String::as_str));
+        let declared = flags.declared.declarations()?;
+        warnings.extend_from_slice(&declared.warnings);
 
         let advertised = cluster
             .as_ref()
@@ -331,8 +328,7 @@ impl Settings {
             budget: budget(&flags.budgets)?,
             memory: memory(&flags.budgets)?,
             worker_threads: worker_threads(&flags.budgets),
-            namespaces: namespaces(Vec::new()),
-            search_attributes: BTreeMap::new(),
+            declared,
             cluster,
             stop_with_stdin: flags.stop_with_stdin,
             chaos: None,
@@ -426,70 +422,4 @@ fn cluster(flags: &Start) -> Result<Option<ClusterSettings>, SettingsError> {
             .collect(),
         expect: flags.bootstrap_expect,
     }))
-}
-
-/// The namespaces to create: `default` first, and no name twice.
-fn namespaces(requested: Vec<String>) -> Vec<String> {
-    let mut names = vec!["default".to_owned()];
-    for name in requested {
-        if !names.contains(&name) {
-            names.push(name);
-        }
-    }
-    names
-}
-
-const ATTRIBUTE_TYPES: [(&str, IndexedValueType); 7] = [
-    ("text", IndexedValueType::Text),
-    ("keyword", IndexedValueType::Keyword),
-    ("int", IndexedValueType::Int),
-    ("double", IndexedValueType::Double),
-    ("bool", IndexedValueType::Bool),
-    ("datetime", IndexedValueType::Datetime),
-    ("keywordlist", IndexedValueType::KeywordList),
-];
-
-/// Parses the values of `--search-attribute`, each `Name=Type`. The type is case-insensitive.
-pub fn search_attributes(
-    pairs: &[String],
-) -> Result<BTreeMap<String, IndexedValueType>, SettingsError> {
-    let parse = |pair: &String| {
-        let (name, kind) = pair.split_once('=').filter(|(name, _)| !name.is_empty())?;
-        let kind = kind.to_ascii_lowercase();
-        ATTRIBUTE_TYPES
-            .iter()
-            .find(|(known, _)| *known == kind)
-            .map(|(_, kind)| (name.to_owned(), *kind))
-    };
-
-    pairs
-        .iter()
-        .map(|pair| {
-            parse(pair).ok_or_else(|| SettingsError::InvalidSearchAttribute { pair: pair.clone() })
-        })
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn types_of_search_attributes_are_case_insensitive() {
-        let given = ["A=Keyword", "B=DATETIME", "C=keywordList"].map(str::to_owned);
-        let parsed = search_attributes(&given).expect("parses");
-        assert_eq!(parsed["B"], IndexedValueType::Datetime);
-        assert_eq!(parsed["C"], IndexedValueType::KeywordList);
-        for wrong in ["A", "A=Word", "=Int"] {
-            assert!(search_attributes(&[wrong.to_owned()]).is_err());
-        }
-    }
-
-    #[test]
-    fn default_comes_first_and_once() {
-        assert_eq!(
-            namespaces(vec!["a".into(), "default".into(), "a".into()]),
-            ["default", "a"]
-        );
-    }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use mainstay_chaos::{Chaos, Faults, Plan};
+use mainstay_engine::search_attributes::type_name;
 use mainstay_frontend::interceptor::Interceptor;
 use mainstay_node::{Config, NexusConfig, Stores, TestClock};
 use mainstay_node_tokio::{Node, Router};
@@ -20,8 +21,9 @@ use mainstay_workflow_testing::{AnyNamespace, BUILT_IN_ATTRIBUTES, DefaultTimeou
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use super::declarations::DeclarationFlags;
 use super::dynamic_config::{DynamicConfig, Tuning, development_defaults};
-use super::settings::{default_worker_threads, search_attributes};
+use super::settings::{SettingsError, default_worker_threads};
 use super::signals::{stop_requested, stop_signal};
 use super::{ServeError, announce, not_bound};
 use crate::data_dir::new_cluster_id;
@@ -175,6 +177,18 @@ impl TestServer {
 
 /// The configuration of a node with one shard that is never split.
 fn node_config(flags: &TestServerFlags, tuning: &Tuning) -> Result<Config, ServeError> {
+    let built_in = BUILT_IN_ATTRIBUTES
+        .into_iter()
+        .map(|(name, kind)| format!("{name}={}", type_name(kind)));
+    let declared = DeclarationFlags {
+        search_attribute: built_in.chain(flags.search_attribute.clone()).collect(),
+        ..DeclarationFlags::default()
+    };
+    let declared = declared.declarations().map_err(SettingsError::from)?;
+    for warning in &declared.warnings {
+        tracing::warn!(component = "settings", "{warning}");
+    }
+
     Ok(Config {
         cluster_id: new_cluster_id(),
         shards: 1,
@@ -183,11 +197,7 @@ fn node_config(flags: &TestServerFlags, tuning: &Tuning) -> Result<Config, Serve
             ..Default::default()
         }
         .into(),
-        search_attributes: BUILT_IN_ATTRIBUTES
-            .into_iter()
-            .map(|(name, kind)| (name.into(), kind))
-            .chain(search_attributes(&flags.search_attribute)?)
-            .collect(),
+        namespaces: declared.namespaces,
         limits: tuning.limits.clone(),
         namespace_limits: tuning.overrides.limits.clone(),
         deployments: tuning.deployments.clone(),

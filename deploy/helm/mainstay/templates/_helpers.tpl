@@ -72,6 +72,27 @@ resources:
 {{- divf (mulf (trimSuffix $unit $request | float64) (get $bytes $unit)) 1048576 | int64 | max 256 -}}
 {{- end -}}
 
+{{/* The settings that declare `namespaces`. Each value begins with the name of its namespace. */}}
+{{- define "mainstay.declarations" -}}
+{{- $names := list }}{{ $retentions := list }}{{ $data := list }}{{ $attributes := list -}}
+{{- range $namespace := .Values.namespaces -}}
+{{- $names = append $names .name -}}
+{{- with .retention }}{{ $retentions = append $retentions (printf "%s:%s" $namespace.name .) }}{{ end -}}
+{{- range $key, $value := .data }}{{ $data = append $data (printf "%s:%s=%s" $namespace.name $key $value) }}{{ end -}}
+{{- range $key, $type := .searchAttributes }}{{ $attributes = append $attributes (printf "%s:%s=%s" $namespace.name $key $type) }}{{ end -}}
+{{- end -}}
+namespace = {{ toJson $names }}
+{{- with $retentions }}
+namespace-retention = {{ toJson . }}
+{{- end }}
+{{- with $data }}
+namespace-data = {{ toJson . }}
+{{- end }}
+{{- with $attributes }}
+search-attribute = {{ toJson . }}
+{{- end }}
+{{- end -}}
+
 {{- define "mainstay.ownSettings" -}}
 {{- $name := include "mainstay.name" . -}}
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
@@ -94,6 +115,9 @@ ui-allowed-host = {{ toJson . }}
 http-port = 7243
 http-allowed-hosts = {{ concat (list $name $service (print $service ".svc") (print $service ".svc." .Values.clusterDomain)) .Values.hosts | toJson }}
 {{- end }}
+{{- if .Values.namespaces }}
+{{ include "mainstay.declarations" . }}
+{{- end }}
 
 # Bootstraps a new cluster. Scaling up needs no change here: additional nodes join through these addresses.
 join = [{{ range $n := until 3 }}{{ if $n }}, {{ end }}"{{ $name }}-{{ $n }}.{{ $name }}-nodes:7333"{{ end }}]
@@ -111,6 +135,8 @@ bootstrap-expect = 3
 {{- $kept = append $kept . -}}
 {{- else if regexMatch "(listen|port)$" $key -}}
 {{- fail (printf "settings must not have %s: the Services and probes depend on the chart's value" $key) -}}
+{{- else if regexMatch "^(namespace|search-attribute)" $key -}}
+{{- fail (printf "settings must not have %s: it would replace what namespaces declares" $key) -}}
 {{- end -}}
 {{- end -}}
 {{- join "\n" $kept -}}

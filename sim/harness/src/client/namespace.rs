@@ -132,6 +132,15 @@ impl Namespace {
         }
     }
 
+    /// The same over a new connection to this node alone. Nodes are counted from 0.
+    pub(crate) fn only_at_node(&self, node: u8) -> Self {
+        Self::of(
+            self.bearer,
+            self.name,
+            vec![self.addresses[usize::from(node)]],
+        )
+    }
+
     /// The same over a new connection, with another API key.
     pub(crate) fn with_bearer(&self, bearer: Bearer) -> Self {
         Self {

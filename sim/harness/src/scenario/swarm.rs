@@ -231,6 +231,11 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         &mut Prng::new(u128::from(seed) << 64 | 23),
         span,
     );
+    add_declarations(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 108),
+        span,
+    );
     focus::join_swarm(&mut shape, span);
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
@@ -238,6 +243,15 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
     shape.faults.sort_by_key(|fault| fault.at);
     shape
+}
+
+/// Runs with chaos or an engine bug have no tenants, and the first level has no operator who changes a namespace.
+fn add_declarations(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let has_tenants = shape.level > features::FIRST && !shape.has_chaos && !has_engine_bug(shape);
+    if has_tenants && one_in(prng, 2) {
+        let tenant = Tenant::draw_declared(prng, span, shape.archives);
+        shape.tenants.push(tenant);
+    }
 }
 
 /// A single node has neither: there is no other node to send its clients or its groups to.

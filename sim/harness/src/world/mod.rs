@@ -185,6 +185,8 @@ impl World {
             };
             let mut own_cluster = cluster.clone();
             own_cluster.config.failpoint = failpoints[usize::from(number) - 1].clone();
+            let declarations = shape.tenants.iter().filter_map(|it| it.declaration(number));
+            own_cluster.config.namespaces.extend(declarations);
             let node = SimNode::boot(number, &own_cluster, clock);
             if let Some(delay) = &shape.disks {
                 node.slow(delay.clone());

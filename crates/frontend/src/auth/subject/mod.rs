@@ -12,6 +12,7 @@ use std::any::Any;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 
+pub(super) use mainstay_access::audit::duration_text;
 use mainstay_access::audit::{AuditDetails, AuditValues};
 
 /// The subject of a call that is running. Its handler may complete it.
@@ -105,19 +106,6 @@ impl Subject {
         self.details.before.extend(differences(before, after));
         self.details.after.extend(differences(after, before));
     }
-}
-
-/// A duration in the largest unit that divides it, such as `30d` or `90m`. Empty for zero, which means "not set".
-pub(super) fn duration_text(seconds: u64) -> String {
-    if seconds == 0 {
-        return String::new();
-    }
-
-    let (size, unit) = [(86_400, 'd'), (3_600, 'h'), (60, 'm')]
-        .into_iter()
-        .find(|(size, _)| seconds.is_multiple_of(*size))
-        .unwrap_or((1, 's'));
-    format!("{}{unit}", seconds / size)
 }
 
 /// The value of an enum of the API without the prefix that all its values have, such as `deprecated`.

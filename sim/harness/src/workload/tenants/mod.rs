@@ -10,6 +10,7 @@ mod archival;
 mod attribute_lists;
 mod backlog;
 mod closing;
+mod declared;
 mod deletion;
 mod exactly_once;
 mod fan_out;
@@ -54,6 +55,7 @@ use crate::scripts;
 use crate::violation::{Invariant, ensure};
 use activities::Activities;
 use closing::Closing;
+use declared::Declared;
 use exactly_once::ExactlyOnce;
 use fan_out::FanOut;
 use generated::Generated;
@@ -139,6 +141,8 @@ pub enum Kind {
     Teams(Teams),
     /// Calls of all methods, generated from their descriptors.
     Generated(Generated),
+    /// A namespace that every node declares, each in its own way.
+    Declared(Declared),
     /// Random steps on one kind of entity, each compared with a reference model.
     Model(Model),
     /// A script of the baseline.
@@ -184,6 +188,7 @@ impl Kind {
             Self::Stream(_) => "stream",
             Self::Teams(_) => teams::NAMESPACE,
             Self::Generated(_) => generated::NAMESPACE,
+            Self::Declared(_) => declared::NAMESPACE,
             Self::Model(model) => model.name(),
             Self::Calls(_) => "script",
         }
@@ -238,6 +243,7 @@ impl Tenant {
         ]);
         kinds.extend(Model::ALL.map(Kind::Model));
         kinds.push(Kind::Stream(Stream::draw(prng)));
+        kinds.push(Kind::Declared(Declared::IDLE));
 
         kinds.into_iter().map(|kind| Self { at, kind }).collect()
     }
@@ -552,6 +558,7 @@ impl Tenant {
             Kind::SignalOrder(it) => it.work(&namespace).await,
             Kind::Stream(it) => it.work(&namespace).await,
             Kind::Teams(it) => it.work(&namespace).await,
+            Kind::Declared(it) => it.work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
             Kind::Archival => return archival::work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,
