@@ -16,22 +16,39 @@ pub struct Dialect {
     pub pretty: bool,
     /// Payloads are written as the JSON that they hold, where they hold some.
     pub shorthand: bool,
-    /// How an object is read where a request has a payload. If true, it is the payload's content unless it looks exactly
-    /// like a payload. If false, it is a payload if it has no other fields than a payload's. Other values are always content.
-    pub reads_shorthand: bool,
+    /// How the payloads of a request are read.
+    pub reading: PayloadReading,
+}
+
+/// Decides whether an object in the place of a payload is a full payload, or the JSON that the payload holds. Values
+/// other than objects are always that JSON.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PayloadReading {
+    /// It is a full payload only if it has exactly an encoding and data, as on Temporal's gateway.
+    Shorthand,
+    /// It is also a full payload if it has an encoding and no data, or refers to external storage. So what the web
+    /// interface has read in full can be sent back.
+    Either,
+    /// It is a full payload if it has no other fields than a payload's.
+    #[default]
+    Full,
 }
 
 impl Dialect {
     /// The dialect that a request asks for. The query wins over the headers, which win over the path.
     ///
     /// "Shorthand" writes a payload as the JSON that it holds. `shorthand` is for the response, and follows `Accept`;
-    /// `reads_shorthand` is for the request's body, and follows `Content-Type`.
+    /// `reading` is for the request's body, and follows `Content-Type`.
     pub fn of(path: &str, query: &str, headers: &HeaderMap) -> Self {
         let path_uses_shorthand = !path.starts_with(API_V1);
         let mut dialect = Self {
             pretty: false,
             shorthand: path_uses_shorthand,
-            reads_shorthand: path_uses_shorthand,
+            reading: if path_uses_shorthand {
+                PayloadReading::Shorthand
+            } else {
+                PayloadReading::Either
+            },
         };
 
         let text = |name| {
@@ -52,8 +69,8 @@ impl Dialect {
 
         for suffix in suffixes(text(CONTENT_TYPE)) {
             match suffix {
-                "no-payload-shorthand" => dialect.reads_shorthand = false,
-                "payload-shorthand" => dialect.reads_shorthand = true,
+                "no-payload-shorthand" => dialect.reading = PayloadReading::Full,
+                "payload-shorthand" => dialect.reading = PayloadReading::Shorthand,
                 _ => {}
             }
         }
@@ -64,7 +81,7 @@ impl Dialect {
                 "noPayloadShorthand" => dialect.shorthand = false,
                 "payloadShorthand" => {
                     dialect.shorthand = true;
-                    dialect.reads_shorthand = true;
+                    dialect.reading = PayloadReading::Shorthand;
                 }
                 _ => {}
             }
@@ -130,12 +147,21 @@ mod tests {
     #[test]
     fn a_content_type_says_how_the_body_is_read() {
         let mut headers = HeaderMap::new();
-        assert!(Dialect::of("/namespaces", "", &headers).reads_shorthand);
-        assert!(!Dialect::of("/api/v1/namespaces", "", &headers).reads_shorthand);
+        assert_eq!(
+            Dialect::of("/namespaces", "", &headers).reading,
+            PayloadReading::Shorthand
+        );
+        assert_eq!(
+            Dialect::of("/api/v1/namespaces", "", &headers).reading,
+            PayloadReading::Either
+        );
         headers.insert(
             CONTENT_TYPE,
             http::HeaderValue::from_static("application/json+no-payload-shorthand"),
         );
-        assert!(!Dialect::of("/namespaces", "", &headers).reads_shorthand);
+        assert_eq!(
+            Dialect::of("/namespaces", "", &headers).reading,
+            PayloadReading::Full
+        );
     }
 }

@@ -27,7 +27,7 @@ use crate::openapi::document;
 use crate::problem::Problem;
 use crate::routes::{Body, RouteMatch, Routes};
 use crate::settings::settings;
-use crate::{BODY_SIZE_MAX, Config, Dialect, json, query, routes};
+use crate::{BODY_SIZE_MAX, Config, Dialect, form, json, query, routes};
 
 /// How much of a body that is too large is still read: many clients do not read the answer before they have sent everything.
 const BODY_SIZE_DRAINED: usize = 4 * BODY_SIZE_MAX;
@@ -227,7 +227,11 @@ impl<B: Backend> Handler<B> {
             return assets::serve(root, path).await;
         }
 
-        if let Some(matched) = api.routes.find(&verb, path)? {
+        let matched = match form::route(&api.routes, &head) {
+            Some(matched) => Some(matched),
+            None => api.routes.find(&verb, path)?,
+        };
+        if let Some(matched) = matched {
             return self
                 .answer_rpc(&backend, matched, &head, body, dialect)
                 .await;
@@ -248,7 +252,7 @@ impl<B: Backend> Handler<B> {
         match DOCUMENTS.iter().find(|(known, _)| *known == path) {
             // Besides the RPCs there are a few documents: the OpenAPI description, the web interface's settings, and
             // redirects.
-            Some((_, Document::Moved(to))) => Ok(moved(to)),
+            Some((_, Document::Moved(to))) => Ok(moved(HeaderValue::from_static(to))),
             Some((_, document)) => {
                 require_method(&verb, &Method::GET)?;
                 Ok(match document {
@@ -262,7 +266,7 @@ impl<B: Backend> Handler<B> {
             }
             None => match ui_root {
                 Some(root) => assets::serve(root, path).await,
-                None => Err(Problem::not_found()),
+                None => redirect_to_clean_path(api, &verb, &head).ok_or_else(Problem::not_found),
             },
         }
     }
@@ -281,7 +285,7 @@ impl<B: Backend> Handler<B> {
         T::Error: std::error::Error + Send + Sync + 'static,
     {
         let rpc = matched.route.rpc.clone();
-        let query = head.uri.query().unwrap_or_default();
+        let is_read = matched.route.verb == Method::GET;
         let limits = BodyLimits {
             size_max: self.backend.body_size_max(),
             resources: self.backend.resources(),
@@ -289,9 +293,7 @@ impl<B: Backend> Handler<B> {
 
         // The body is read only once the services have authenticated the caller. If they refuse, it is drained.
         let mut body = Some(body);
-        let message = async {
-            request_message(matched, query, &head.headers, body.take(), limits, dialect).await
-        };
+        let message = async { request_message(matched, head, body.take(), limits, dialect).await };
         let answer = call::call_lazily(backend, &rpc, message, call::headers(&head.headers)).await;
         if let Some(unread) = body {
             drain(unread).await;
@@ -303,7 +305,6 @@ impl<B: Backend> Handler<B> {
 
         // Only the answer to a read may be shed for lack of memory, since a write has taken effect by now.
         if let Some(resources) = limits.resources {
-            let is_read = matches!(head.method, Method::GET | Method::HEAD);
             text = resources
                 .responses
                 .count(TENANT, text, is_read)
@@ -362,12 +363,22 @@ fn wants_html(headers: &HeaderMap) -> bool {
         .is_some_and(|kinds| kinds.contains("text/html"))
 }
 
-fn moved(to: &'static str) -> HttpResponse {
+/// Redirects a path such as `//namespaces` to the route that it means, as Temporal does. It is not served under that
+/// spelling, since a proxy in front may restrict access by path.
+fn redirect_to_clean_path(api: &Api, verb: &Method, head: &Parts) -> Option<HttpResponse> {
+    let mut location = routes::cleaned(head.uri.path());
+    api.routes.find(verb, &location).ok()??;
+
+    if let Some(query) = head.uri.query() {
+        location.extend(["?", query]);
+    }
+    HeaderValue::try_from(location).ok().map(moved)
+}
+
+fn moved(to: HeaderValue) -> HttpResponse {
     let mut answer = Response::new(Either::Left(Full::default()));
     *answer.status_mut() = StatusCode::PERMANENT_REDIRECT;
-    answer
-        .headers_mut()
-        .insert(LOCATION, HeaderValue::from_static(to));
+    answer.headers_mut().insert(LOCATION, to);
     answer
 }
 
@@ -380,11 +391,10 @@ fn require_method(verb: &Method, allowed: &Method) -> Result<(), Problem> {
 }
 
 /// Builds the request of an RPC from the body, then the query, then the path. A later source overrides an earlier one.
-/// The query is ignored if the body is the whole request.
+/// The query is ignored if the body is the whole request. A posted form is a further part of the query.
 async fn request_message<T>(
     matched: RouteMatch<'_>,
-    query: &str,
-    headers: &HeaderMap,
+    head: &Parts,
     body: Option<T>,
     limits: BodyLimits<'_>,
     dialect: Dialect,
@@ -394,24 +404,28 @@ where
     T::Error: std::error::Error + Send + Sync + 'static,
 {
     let RouteMatch { route, fields } = matched;
-    // Whether an object in the place of a payload is its content, unless it looks exactly like a payload.
-    let eager = dialect.reads_shorthand;
+    let mut form = Bytes::new();
 
     let mut message = match &route.body {
-        Body::None => DynamicMessage::new(route.rpc.input()),
+        Body::None => {
+            if form::is_posted(head) {
+                form = read_body(body, limits).await?;
+            }
+            DynamicMessage::new(route.rpc.input())
+        }
         Body::Whole => {
-            let text = read_body(headers, body, limits).await?;
+            let text = read_json(&head.headers, body, limits).await?;
             if text.is_empty() {
                 DynamicMessage::new(route.rpc.input())
             } else {
-                json::read(route.rpc.input(), &text, eager).map_err(Problem::invalid)?
+                json::read(route.rpc.input(), &text, dialect.reading).map_err(Problem::invalid)?
             }
         }
         Body::Field(field) => {
-            let text = read_body(headers, body, limits).await?;
+            let text = read_json(&head.headers, body, limits).await?;
             let mut message = DynamicMessage::new(route.rpc.input());
             if let (prost_reflect::Kind::Message(kind), false) = (field.kind(), text.is_empty()) {
-                let value = json::read(kind, &text, eager).map_err(Problem::invalid)?;
+                let value = json::read(kind, &text, dialect.reading).map_err(Problem::invalid)?;
                 message.set_field(field, prost_reflect::Value::Message(value));
             }
             message
@@ -420,7 +434,10 @@ where
 
     if route.body != Body::Whole {
         let path_fields: Vec<_> = fields.iter().map(|(fields, _)| *fields).collect();
-        query::set_all(&mut message, query, &path_fields)?;
+        let query = head.uri.query().unwrap_or_default();
+        let parameters =
+            form_urlencoded::parse(query.as_bytes()).chain(form_urlencoded::parse(&form));
+        query::set_all(&mut message, parameters, &path_fields)?;
     }
     for (fields, text) in &fields {
         query::set(&mut message, fields, text)?;
@@ -428,12 +445,27 @@ where
     Ok(message)
 }
 
-/// Reads a JSON body within `BODY_TIMEOUT` and the limits. A body that is `None` counts as empty.
-async fn read_body<T>(
+/// Reads a body that must be declared as JSON. One that has only whitespace counts as empty.
+async fn read_json<T>(
     headers: &HeaderMap,
     body: Option<T>,
     limits: BodyLimits<'_>,
 ) -> Result<Bytes, Problem>
+where
+    T: http_body::Body<Data = Bytes> + Send,
+    T::Error: std::error::Error + Send + Sync + 'static,
+{
+    let text = read_body(body, limits).await?;
+    if text.trim_ascii().is_empty() {
+        return Ok(Bytes::new());
+    }
+
+    expect_json(headers)?;
+    Ok(text)
+}
+
+/// Reads a body within `BODY_TIMEOUT` and the limits. A body that is `None` counts as empty.
+async fn read_body<T>(body: Option<T>, limits: BodyLimits<'_>) -> Result<Bytes, Problem>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
@@ -452,12 +484,7 @@ where
             limits.size_max
         ))
     };
-    let text = text.ok_or_else(|| too_large().with(StatusCode::PAYLOAD_TOO_LARGE))?;
-
-    if !text.is_empty() {
-        expect_json(headers)?;
-    }
-    Ok(text)
+    text.ok_or_else(|| too_large().with(StatusCode::PAYLOAD_TOO_LARGE))
 }
 
 /// A request body that the frontend may read. If it does not, the body stays with the handler, to be drained.

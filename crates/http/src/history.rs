@@ -209,7 +209,7 @@ impl Events {
             Dialect {
                 pretty: false,
                 shorthand: false,
-                reads_shorthand: false,
+                reading: crate::PayloadReading::Full,
             },
         ))
     }

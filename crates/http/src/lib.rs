@@ -5,15 +5,16 @@
 //! and metrics are those of [`mainstay_frontend`], and this crate knows no RPC by name but one: the history that can be
 //! downloaded as a stream.
 //!
-//! A request passes `serve` (connection), `guard` (host allowlist and CSRF checks), `handler` (dispatch), `routes`
-//! and `query` (path to message), `json` (text to message and back), `call` (the services), and `problem` when
-//! something is refused.
+//! A request passes `serve` and `request_line` (connection), `guard` (host allowlist and CSRF checks), `handler`
+//! (dispatch), `routes`, `form` and `query` (path to message), `json` (text to message and back), `call` (the services),
+//! and `problem` when something is refused.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod assets;
 mod call;
 mod dialect;
+mod form;
 mod guard;
 mod handler;
 mod history;
@@ -21,12 +22,13 @@ mod json;
 mod openapi;
 mod problem;
 mod query;
+mod request_line;
 mod routes;
 mod serve;
 mod settings;
 
 pub use call::Backend;
-pub use dialect::Dialect;
+pub use dialect::{Dialect, PayloadReading};
 pub use handler::{Handler, paths};
 pub use history::{Events, HistoryFile};
 pub use json::UnknownNames;

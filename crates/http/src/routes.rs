@@ -204,7 +204,7 @@ impl Route {
     /// Whether the literals of the template equal those of a path with as many segments.
     fn matches(&self, segments: &[&str]) -> bool {
         let fits = |(template, segment): (&Segment, &&str)| match template {
-            Segment::Literal(text) => text == segment,
+            Segment::Literal(text) => percent_decode_str(segment).eq(text.bytes()),
             Segment::Field(_) => true,
         };
         self.segments.iter().zip(segments).all(fits)
@@ -223,6 +223,14 @@ impl Route {
             fields,
         })
     }
+}
+
+/// A path without empty segments and `.`, as a base URL with a slash at its end leaves them.
+pub(crate) fn cleaned(path: &str) -> String {
+    let segments = path
+        .split('/')
+        .filter(|segment| !matches!(*segment, "" | "."));
+    segments.flat_map(|segment| ["/", segment]).collect()
 }
 
 /// Percent-decodes one segment of a path. An escaped slash is part of the text.

@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::Config;
 use crate::call::Backend;
 use crate::handler::Handler;
+use crate::request_line::Escaping;
 
 /// A connection that was idle for so long is closed. It is longer than any proxy keeps one (60 s are common, some have 600 s): the proxy must be the
 /// first to close, else it sends a request into a connection that is gone, and its client sees an error.
@@ -238,7 +239,8 @@ async fn serve_connection<F, A, T>(
         async move { Ok::<_, Infallible>(response.await.map(|body| CountedBody { body, _busy: busy })) }
     });
 
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let stream = TokioIo::new(Escaping::new(stream));
+    let mut connection = pin!(builder.serve_connection(stream, service));
     // A broken connection is the client's problem, and not logged.
     tokio::select! {
         biased;

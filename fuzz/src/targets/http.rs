@@ -166,7 +166,7 @@ impl Http {
             };
         }
         if prng.below(2) == 0 {
-            const QUERIES: [&str; 8] = [
+            const QUERIES: [&str; 11] = [
                 "?pretty",
                 "?noPayloadShorthand",
                 "?execution.runId=&maximumPageSize=2",
@@ -175,8 +175,11 @@ impl Http {
                 "?waitNewEvent=true",
                 "?taskQueueType=2&task_queue_type=X",
                 "?a.b.c=d&a=%FF&&=",
+                "?reportStats=True&report_stats=True&nextPageToken=AA%0AAA",
+                "?apiMode=1&versions.buildIds[]=a&taskQueueTypes[0]=1&][=",
+                "?startTime=2030-01-01T1:00:00,5Z&endTime=2030-01-02T00:00:00%2B01:00",
             ];
-            path += QUERIES[prng.below(8) as usize];
+            path += QUERIES[prng.below(QUERIES.len() as u64) as usize];
         }
         let kind = &self.kinds[prng.below(self.kinds.len() as u64) as usize];
         let message = self.generator.message(prng, kind, 0);
@@ -220,6 +223,11 @@ impl Target for Http {
             "\"\\ud800\"",
             "[[[[[[[[",
             "-0.5s",
+            "\"+.5s\"",
+            "\"2e1\"",
+            "\"workflowIdReusePolicy\": \"allow-duplicate\"",
+            "x-http-method-override: delete\n",
+            "//",
             "\"9999-12-31T23:59:59.999999999Z\"",
         ]
     }
@@ -232,7 +240,9 @@ impl Target for Http {
         let history = format!(
             "GET /api/v1/namespaces/default/workflows/w1/history?waitNewEvent=false\n{HEADERS}\n\n"
         );
-        vec![start.into_bytes(), history.into_bytes()]
+        let form = "POST /namespaces/default/workflows\nhost: localhost\ngrpc-timeout: 30m\n\
+                    content-type: application/x-www-form-urlencoded\n\nquery=WorkflowId%3D%27w1%27&pageSize=2";
+        vec![start.into_bytes(), history.into_bytes(), form.into()]
     }
 
     fn generate(&mut self, prng: &mut Prng) -> Option<Vec<u8>> {

@@ -625,12 +625,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 data: namespace.data.clone(),
                 id: namespace.id.clone(),
                 capabilities: Some(Capabilities {
-                    eager_workflow_start: true,
+                    eager_workflow_start: !switches.disabled.eager_starts,
                     worker_heartbeats: true,
                     reported_problems_search_attribute: true,
                     poller_autoscaling: true,
                     worker_poll_complete_on_shutdown: true,
-                    sync_update: true,
+                    sync_update: !switches.disabled.updates,
                     async_update: true,
                     workflow_pause: self.config.workflow_pause_of(&namespace.name),
                     standalone_nexus_operation: self.has_standalone_operations(),
@@ -652,7 +652,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                         COMPLETION_SIZE_MAX
                     },
                 }),
-                supports_schedules: true,
+                supports_schedules: !switches.disabled.schedules,
             }),
             config: Some(NamespaceConfig {
                 workflow_execution_retention_ttl: Some(retention),

@@ -6,6 +6,7 @@ mod indent;
 mod read;
 mod recorded;
 mod shorthand;
+pub(crate) mod spelling;
 mod tree;
 mod write;
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 
 use super::tree;
+use crate::PayloadReading;
 
 const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_padding_mode(DecodePaddingMode::Indifferent)
@@ -14,16 +15,16 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
 const BASE64: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
 const BASE64_URL: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
 
-/// Parses the JSON of a message. `eager`: see [`crate::Dialect::reads_shorthand`].
+/// Parses the JSON of a message.
 ///
 /// # Errors
 /// What is wrong with the text, as a sentence for its author.
 pub(crate) fn read(
     message: MessageDescriptor,
     text: &[u8],
-    eager: bool,
+    reading: PayloadReading,
 ) -> Result<DynamicMessage, String> {
-    let value = tree::read(&message, text, eager)?;
+    let value = tree::read(&message, text, reading)?;
     DynamicMessage::deserialize(message, value).map_err(|error| format!("invalid request: {error}"))
 }
 

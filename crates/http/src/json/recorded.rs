@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use prost_reflect::{DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor};
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::Value;
 
 use super::{shorthand, tree};
@@ -49,7 +49,7 @@ pub(crate) fn read_recorded(
     DynamicMessage::deserialize(message, value).map_err(|error| error.to_string())
 }
 
-/// Removes unknown fields and respells enum values, recursively. Values of the wrong shape stay as they are, for the
+/// Removes unknown fields and enum values, recursively. Values of the wrong shape stay as they are, for the
 /// deserializer to refuse.
 fn normalise_message(
     message: &MessageDescriptor,
@@ -122,46 +122,22 @@ fn normalise_value(
     match (field.kind(), value) {
         (Kind::Message(message), value) => normalise_message(&message, value, unknown)?,
         (Kind::Enum(values), Value::String(name)) if values.get_value_by_name(name).is_none() => {
-            if let Some(known) = full_name(&values, name) {
-                *name = known;
-            } else if field.full_name() == EVENT_TYPE {
+            if field.full_name() == EVENT_TYPE {
                 return Err(format!(
                     "its type {name:.NAME_LENGTH_MAX$} is not known to this release"
                 ));
-            } else {
-                unknown.add(&format!(
-                    "{}.{} = {name}",
-                    field.parent_message().name(),
-                    field.json_name()
-                ));
-                values.default_value().name().clone_into(name);
             }
+
+            unknown.add(&format!(
+                "{}.{} = {name}",
+                field.parent_message().name(),
+                field.json_name()
+            ));
+            values.default_value().name().clone_into(name);
         }
         _ => {}
     }
     Ok(())
-}
-
-/// Finds the enum value for an old spelling, such as `TIMEOUT_TYPE_START_TO_CLOSE` for `StartToClose`.
-fn full_name(values: &EnumDescriptor, short: &str) -> Option<String> {
-    fn letters(name: &str) -> impl Iterator<Item = u8> {
-        name.bytes()
-            .filter(|byte| *byte != b'_')
-            .map(|byte| byte.to_ascii_uppercase())
-    }
-
-    let default = values.default_value();
-    let prefix = default
-        .name()
-        .strip_suffix("UNSPECIFIED")
-        .unwrap_or_default();
-    let is_meant =
-        |name: &str| letters(name.strip_prefix(prefix).unwrap_or(name)).eq(letters(short));
-
-    values
-        .values()
-        .find(|value| is_meant(value.name()))
-        .map(|value| value.name().to_owned())
 }
 
 /// Whether a payload has been decoded to text, as Temporal's Web UI can download them. The name of an encoding happens
@@ -175,7 +151,7 @@ fn is_decoded(payload: &Value) -> bool {
 mod tests {
     use prost_reflect::DescriptorPool;
 
-    use super::*;
+    use crate::json::spelling::full_name;
 
     #[test]
     fn every_enum_value_of_the_api_is_found_by_its_old_spelling() {

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::compact::compact;
 use super::read::is_base64;
+use crate::PayloadReading;
 
 const PAYLOAD: &str = "temporal.api.common.v1.Payload";
 const PAYLOADS: &str = "temporal.api.common.v1.Payloads";
@@ -110,10 +111,10 @@ pub(super) fn inline(payload: &DynamicMessage) -> Option<InlinePayload<'_>> {
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Expands the shorthand of a [`Kind::Payload`] to its canonical JSON. `None` if `value` is a payload already.
-///
-/// With `eager`, an object is taken for a payload only if it looks exactly like one. Without it, any object is taken
-/// for one that has no other fields than a payload's.
-pub(super) fn expanded(value: &RawValue, eager: bool) -> serde_json::Result<Option<Value>> {
+pub(super) fn expanded(
+    value: &RawValue,
+    reading: PayloadReading,
+) -> serde_json::Result<Option<Value>> {
     let text = value.get();
     if text == "null" {
         return Ok(Some(json!({"metadata": {ENCODING: STANDARD.encode(NULL)}})));
@@ -122,10 +123,10 @@ pub(super) fn expanded(value: &RawValue, eager: bool) -> serde_json::Result<Opti
     let mut message_type = None;
     if text.starts_with('{') {
         let object: Members<'_> = serde_json::from_str(text)?;
-        let is_payload = if eager {
-            looks_like_payload(&object)
-        } else {
-            may_be_payload(&object)
+        let is_payload = match reading {
+            PayloadReading::Shorthand => looks_like_payload(&object),
+            PayloadReading::Either => may_be_payload(&object) && is_encoded(&object),
+            PayloadReading::Full => may_be_payload(&object),
         };
         if is_payload {
             return Ok(None);
@@ -152,15 +153,15 @@ pub(super) fn expanded(value: &RawValue, eager: bool) -> serde_json::Result<Opti
 
 /// Whether the value is an object whose metadata name an encoding, whatever else it has.
 pub(super) fn has_encoding(value: &RawValue) -> bool {
-    fn member<'a>(object: &'a RawValue, name: &str) -> Option<&'a RawValue> {
-        serde_json::from_str::<Members<'a>>(object.get())
-            .ok()?
-            .remove(name)
-    }
-
     member(value, "metadata")
         .and_then(|metadata| member(metadata, ENCODING))
         .is_some()
+}
+
+fn member<'a>(object: &'a RawValue, name: &str) -> Option<&'a RawValue> {
+    serde_json::from_str::<Members<'a>>(object.get())
+        .ok()?
+        .remove(name)
 }
 
 fn string(value: &RawValue) -> Option<String> {
@@ -172,6 +173,24 @@ fn may_be_payload(object: &Members<'_>) -> bool {
     object.keys().all(|name| {
         ["metadata", "data", "externalPayloads", "external_payloads"].contains(&name.as_str())
     })
+}
+
+/// Whether the object refers to external storage, or has an encoding and perhaps data, both in base64. An application's
+/// own object such as `{"data": 1}` has neither.
+fn is_encoded(object: &Members<'_>) -> bool {
+    if object.keys().any(|name| name.starts_with("external")) {
+        return true;
+    }
+
+    let encoding = object
+        .get("metadata")
+        .and_then(|metadata| member(metadata, ENCODING));
+    let data = object.get("data").filter(|data| data.get() != "null");
+    encoding.is_some_and(is_bytes) && data.copied().is_none_or(is_bytes)
+}
+
+fn is_bytes(value: &RawValue) -> bool {
+    string(value).is_some_and(|text| is_base64(&text))
 }
 
 /// Whether the object has exactly metadata with an encoding, and data unless the encoding needs none, all in base64.
@@ -186,10 +205,9 @@ fn looks_like_payload(object: &Members<'_>) -> bool {
         return false;
     };
 
-    let is_bytes = |value: &&RawValue| string(value).is_some_and(|text| is_base64(&text));
     let has_valid_data = match object.get("data") {
         Some(data) => object.len() == 2 && is_bytes(data),
         None => object.len() == 1 && string(encoding) == Some(STANDARD.encode(NULL)),
     };
-    metadata.values().all(is_bytes) && has_valid_data
+    metadata.values().copied().all(is_bytes) && has_valid_data
 }

@@ -8,16 +8,17 @@ use serde_json::json;
 
 use super::*;
 use crate::Dialect;
+use crate::PayloadReading::{self, Either, Full, Shorthand};
 
 const CANONICAL: Dialect = Dialect {
     pretty: false,
     shorthand: false,
-    reads_shorthand: false,
+    reading: Full,
 };
 const SHORT: Dialect = Dialect {
     pretty: false,
     shorthand: true,
-    reads_shorthand: true,
+    reading: Shorthand,
 };
 
 fn pool() -> DescriptorPool {
@@ -141,7 +142,7 @@ fn what_is_written_is_read_again() {
                     )
                     .unwrap();
                     let text = write(&message, CANONICAL);
-                    let again = read(descriptor.clone(), &text, false).unwrap_or_else(|error| {
+                    let again = read(descriptor.clone(), &text, Full).unwrap_or_else(|error| {
                         panic!("{error}: {}", String::from_utf8_lossy(&text))
                     });
                     assert_eq!(again, message, "{}", String::from_utf8_lossy(&text));
@@ -152,19 +153,19 @@ fn what_is_written_is_read_again() {
                             ..CANONICAL
                         },
                     );
-                    assert_eq!(read(descriptor.clone(), &pretty, false).unwrap(), message);
+                    assert_eq!(read(descriptor.clone(), &pretty, Full).unwrap(), message);
                     // Payloads of random metadata have no shorthand, and are told from it.
                     let short = write(&message, SHORT);
-                    assert!(read(descriptor.clone(), &short, true).is_ok());
+                    assert!(read(descriptor.clone(), &short, Shorthand).is_ok());
                 }
             }
         }
     }
 }
 
-fn round(name: &str, text: &str, eager: bool, dialect: Dialect) -> String {
+fn round(name: &str, text: &str, reading: PayloadReading, dialect: Dialect) -> String {
     String::from_utf8(write(
-        &read(message(name), text.as_bytes(), eager).unwrap(),
+        &read(message(name), text.as_bytes(), reading).unwrap(),
         dialect,
     ))
     .unwrap()
@@ -211,12 +212,12 @@ fn payloads_hold_json() {
     ];
     for (given, shown) in texts {
         assert_eq!(
-            round("common.v1.Payloads", given, true, SHORT),
+            round("common.v1.Payloads", given, Shorthand, SHORT),
             shown,
             "{given}"
         );
     }
-    let plain = round("common.v1.Payloads", "[1, null]", true, CANONICAL);
+    let plain = round("common.v1.Payloads", "[1, null]", Shorthand, CANONICAL);
     let expected = json!({"payloads": [{"metadata": {"encoding": "anNvbi9wbGFpbg=="}, "data": "MQ=="},
         {"metadata": {"encoding": "YmluYXJ5L251bGw="}}]});
     assert_eq!(
@@ -238,7 +239,7 @@ fn what_has_no_shorthand_is_written_as_it_is() {
     for payload in odd {
         let text = json!({"payloads": [payload]}).to_string();
         let shown: serde_json::Value =
-            serde_json::from_str(&round("common.v1.Payloads", &text, false, SHORT)).unwrap();
+            serde_json::from_str(&round("common.v1.Payloads", &text, Full, SHORT)).unwrap();
         assert_eq!(shown, json!({"payloads": [payload]}));
     }
 }
@@ -248,7 +249,7 @@ fn shorthand_reaches_fields_maps_and_lists() {
     let given = json!({"memo": {"fields": {"a": null, "b": [1]}}, "input": ["x"], "header": {"fields": {"h": "v"}},
         "userMetadata": {"summary": "short"}});
     let name = "workflowservice.v1.StartWorkflowExecutionRequest";
-    let shown = round(name, &given.to_string(), true, SHORT);
+    let shown = round(name, &given.to_string(), Shorthand, SHORT);
     assert_eq!(
         serde_json::from_str::<serde_json::Value>(&shown).unwrap(),
         given
@@ -257,14 +258,31 @@ fn shorthand_reaches_fields_maps_and_lists() {
     let lenient = round(
         name,
         r#"{"input": ["x", {"a": 2}], "user_metadata": {"summary": 1}}"#,
-        false,
+        Full,
         SHORT,
     );
     assert_eq!(
         lenient,
         r#"{"input":["x",{"a":2}],"userMetadata":{"summary":1}}"#
     );
-    assert!(read(message(name), br#"{"input": [{"data": 1}]}"#, false).is_err());
+    assert!(read(message(name), br#"{"input": [{"data": 1}]}"#, Full).is_err());
+}
+
+#[test]
+fn full_payloads_without_data_can_be_sent_back_on_the_routes_of_the_web_interface() {
+    for payload in [
+        r#"{"metadata":{"encoding":"YmluYXJ5L3BsYWlu"}}"#,
+        r#"{"externalPayloads":[{"sizeBytes":"9"}]}"#,
+    ] {
+        assert_eq!(
+            round("common.v1.Memo", &memo(payload), Either, CANONICAL),
+            memo(payload)
+        );
+    }
+}
+
+fn memo(payload: &str) -> String {
+    format!(r#"{{"fields":{{"a":{payload}}}}}"#)
 }
 
 #[test]
@@ -278,7 +296,7 @@ fn errors_name_what_is_wrong() {
         ("", "EOF"),
         (r#"{"requestId": "a"} x"#, "trailing"),
     ] {
-        let error = read(message(name), text.as_bytes(), true).unwrap_err();
+        let error = read(message(name), text.as_bytes(), Shorthand).unwrap_err();
         assert!(error.contains(word), "{text}: {error}");
     }
 }

@@ -11,19 +11,24 @@ use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, Se
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
-use super::{causes, shorthand};
+use super::{causes, shorthand, spelling};
+use crate::PayloadReading;
 
 const FAILURE: &str = "temporal.api.failure.v1.Failure";
 /// How many elements of the tree an expanded payload counts as: two objects and an entry.
 const ELEMENTS_OF_PAYLOAD: usize = 3;
 
-/// The canonical JSON of a message. `eager`: see [`crate::Dialect::reads_shorthand`].
-pub(super) fn read(message: &MessageDescriptor, text: &[u8], eager: bool) -> Result<Value, String> {
+/// The canonical JSON of a message.
+pub(super) fn read(
+    message: &MessageDescriptor,
+    text: &[u8],
+    reading: PayloadReading,
+) -> Result<Value, String> {
     parse(
         message,
         text,
         &ParseState {
-            eager,
+            reading,
             ..ParseState::default()
         },
     )
@@ -89,8 +94,7 @@ pub(crate) fn elements(array: &RawValue, max: usize) -> Option<Vec<&RawValue>> {
 /// What all nodes of one tree share.
 #[derive(Default)]
 struct ParseState {
-    /// See [`crate::Dialect::reads_shorthand`].
-    eager: bool,
+    reading: PayloadReading,
     /// Whether the text is from a file, and not from a request.
     is_recorded: bool,
     /// How many elements the tree has so far.
@@ -102,8 +106,10 @@ struct ParseState {
 /// What the descriptor says about a value, as far as the parse depends on it.
 #[derive(Clone)]
 enum Shape {
-    /// A value that cannot contain a shorthand.
+    /// A value that is taken as it is.
     Plain,
+    /// A scalar or a well-known type, which may have several spellings.
+    Scalar(Kind),
     Message(MessageDescriptor),
     /// A failure whose chain of causes has been shortened already.
     Fields(MessageDescriptor),
@@ -117,7 +123,7 @@ impl Shape {
             Kind::Message(message) if !message.full_name().starts_with("google.protobuf.") => {
                 Self::Message(message)
             }
-            _ => Self::Plain,
+            kind => Self::Scalar(kind),
         }
     }
 
@@ -202,7 +208,7 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
                 if self.state.is_recorded && shorthand::has_encoding(raw) {
                     return self.with(Shape::Plain).parse(raw.get());
                 }
-                match shorthand::expanded(raw, self.state.eager).map_err(D::Error::custom)? {
+                match shorthand::expanded(raw, self.state.reading).map_err(D::Error::custom)? {
                     Some(payload) => self.count(ELEMENTS_OF_PAYLOAD).map(|()| payload),
                     None => self.with(Shape::Plain).parse(raw.get()),
                 }
@@ -269,11 +275,19 @@ impl<'de> Visitor<'de> for Node<'_> {
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
-        Ok(value.into())
+        // The number of an enum value may be written as `2.0`.
+        let whole_number = match self.shape {
+            Shape::Scalar(Kind::Enum(_)) => spelling::whole_number(value),
+            _ => None,
+        };
+        Ok(whole_number.unwrap_or_else(|| value.into()))
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
-        Ok(value.into())
+        Ok(match &self.shape {
+            Shape::Scalar(kind) => spelling::canonical(kind, value),
+            _ => value.into(),
+        })
     }
 
     /// Parses an array, with the shape that the descriptor gives its elements, and counts them against the limits.

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use super::keys::{Scope, key_of, setting_of, takes_list};
-use super::values::boolean;
+use super::values::{boolean, bytes};
 use super::yaml::{self, Content, Node};
 use super::{DynamicConfig, DynamicConfigError, ValueError, Verdict, at_most, others};
 use crate::serve::settings_file::{self, Mistake};
@@ -16,6 +16,8 @@ const ITEMS_MAX: usize = 50_000;
 const TEXT_MAX: usize = 1_000;
 /// The most items of a value that is a list.
 const RULES_MAX: usize = 1_000;
+/// The most fields of a value that is a map.
+const FIELDS_MAX: usize = 10;
 /// An invalid value is an error only if its key's `since` is at most this feature level, whose release was the first to
 /// read the file. For other keys it is only reported.
 const FILE_SINCE: u32 = 3;
@@ -98,10 +100,10 @@ impl DynamicFile {
         }
     }
 
-    /// Marks values as not obeyed if a later line sets the same setting under its other name.
+    /// Marks values as not obeyed if a later line sets the same setting to another value, under its other name.
     fn drop_replaced(&mut self) {
-        // The line of the next value for each setting and namespace.
-        let mut later_lines = BTreeMap::new();
+        // The line and the text of the last value for each setting and namespace.
+        let mut last_values = BTreeMap::new();
 
         for (value, verdict) in self.values.iter_mut().rev() {
             if matches!(verdict, Verdict::NotObeyed(_)) {
@@ -111,10 +113,12 @@ impl DynamicFile {
                 continue;
             };
 
-            if let Some(later) = later_lines.insert((setting, value.namespace.clone()), value.line)
-            {
+            let (line, text) = last_values
+                .entry((setting, value.namespace.clone()))
+                .or_insert_with(|| (value.line, value.text.clone()));
+            if *text != value.text {
                 *verdict =
-                    Verdict::NotObeyed(format!("line {later} replaces it, under another name"));
+                    Verdict::NotObeyed(format!("line {line} replaces it, under another name"));
             }
         }
     }
@@ -334,6 +338,10 @@ impl Reader {
                     self.items += rules.len();
                     value.text = list_as_json(rules);
                 }
+                ("value", Content::Map(entries)) if others::takes_map(key) => {
+                    self.items += entries.len();
+                    value.text = map_as_json(entries);
+                }
                 ("value", _) => value.text = short_text(field).map(str::to_owned),
                 ("constraints", Content::Null) => {}
                 ("constraints", Content::Map(constraints)) => {
@@ -467,10 +475,9 @@ impl Value {
             return Err(error);
         }
 
-        if key == "frontend.namespaceRPS" && config.namespace_rps == 0 {
-            return Ok(Verdict::Partly(
-                "0 means no limit here, where Temporal refuses every call".into(),
-            ));
+        let is_zero_or_less = bytes(key, text).is_ok_and(|number| number <= 0);
+        if let Some(meaning) = meaning_of_zero(key).filter(|_| is_zero_or_less) {
+            return Ok(Verdict::Partly(meaning.into()));
         }
 
         // `capped` has an entry if the value exceeds the key's ceiling, which then applies instead.
@@ -507,6 +514,20 @@ impl Value {
     }
 }
 
+/// What 0 means for a key, if Temporal takes it literally and Mainstay does not.
+fn meaning_of_zero(key: &str) -> Option<&'static str> {
+    match key {
+        "frontend.namespaceRPS" | "frontend.globalNamespaceWorkerDeploymentReadRPS" => {
+            Some("0 means no limit here, where Temporal refuses every call")
+        }
+        "limit.historyCount.suggestContinueAsNew"
+        | "limit.historySize.suggestContinueAsNew"
+        | "limit.historySize.error"
+        | "system.transactionSizeLimit" => Some("0 or less means the default here"),
+        _ => None,
+    }
+}
+
 /// Whether a field beside `value` is a misplaced or misspelt constraint.
 fn is_constraint(field: &str) -> bool {
     ["constraints", "namespace", "taskqueuename", "tasktype"]
@@ -531,6 +552,23 @@ fn list_as_json(items: &[Node]) -> Option<String> {
     };
     let items: Vec<_> = items.iter().map(item_as_json).collect::<Option<_>>()?;
     serde_json::to_string(&items).ok()
+}
+
+/// Converts a map of scalars to JSON. `None` if it is too long, or has other values.
+fn map_as_json(entries: &[(Node, Node)]) -> Option<String> {
+    if entries.len() > FIELDS_MAX {
+        return None;
+    }
+
+    let mut fields = serde_json::Map::new();
+    for (name, value) in entries {
+        let text = short_text(value)?;
+        let value = text
+            .parse()
+            .map_or_else(|_| text.into(), serde_json::Value::Number);
+        fields.insert(short_text(name)?.to_owned(), value);
+    }
+    serde_json::to_string(&fields).ok()
 }
 
 /// Converts a field of an address rule. Known names get their proper case, and `AllowInsecure` becomes a boolean.
@@ -577,3 +615,5 @@ fn printable(text: &str) -> String {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod verdict_tests;

@@ -531,6 +531,25 @@ pub const KEYS: &[Key] = &[
         by_other_name,
     ),
     key(
+        "system.workflowTimeSkippingEnabled",
+        Namespace,
+        5,
+        by_other_name,
+    ),
+    key(
+        "system.timeSkippingMaxSkipPerSession",
+        Namespace,
+        5,
+        by_other_name,
+    ),
+    key("chasm.callback.allowedAddresses", Server, 5, by_other_name),
+    key(
+        "nexusoperation.limit.operation.concurrency",
+        Server,
+        5,
+        by_other_name,
+    ),
+    key(
         "nexusoperation.useSystemCallbackURL",
         Server,
         4,
@@ -642,8 +661,25 @@ pub const KEYS: &[Key] = &[
     ),
 ];
 
-/// Settings with two names, as pairs of an alias and the canonical name.
-const ALIASES: [(&str, &str); 5] = [
+/// Settings with several names, as pairs of an alias and the canonical name.
+const ALIASES: [(&str, &str); 10] = [
+    ("system.workflowTimeSkippingEnabled", TIME_SKIPPING),
+    (
+        "system.timeSkippingMaxSkipPerSession",
+        "frontend.WorkflowTimeSkippingMaxSkipPerSession",
+    ),
+    (
+        "system.enableCancelActivityWorkerCommand",
+        "frontend.WorkerCommandsEnabled",
+    ),
+    (
+        "chasm.callback.allowedAddresses",
+        "callback.allowedAddresses",
+    ),
+    (
+        "nexusoperation.limit.operation.concurrency",
+        "component.nexusoperations.limit.operation.concurrency",
+    ),
     (
         "component.callbacks.allowedAddresses",
         "callback.allowedAddresses",

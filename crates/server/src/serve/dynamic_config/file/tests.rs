@@ -237,7 +237,7 @@ fn values_that_would_change_what_users_see_are_not_called_meaningless() {
             "no key of Temporal",
         ),
         (
-            "callback.allowedAddresses: [{value: []}]\ncomponent.callbacks.allowedAddresses: [{value: []}]",
+            "callback.allowedAddresses: [{value: [{Pattern: a}]}]\ncomponent.callbacks.allowedAddresses: [{value: []}]",
             "line 2 replaces it",
         ),
     ] {
