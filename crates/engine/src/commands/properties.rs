@@ -11,6 +11,7 @@ use mainstay_api::temporal::history::v1::{
     UpsertWorkflowSearchAttributesEventAttributes, WorkflowPropertiesModifiedEventAttributes,
 };
 use mainstay_base::features;
+use prost::Message;
 
 use super::{CommandResult, Completion, Rejection};
 use crate::state::event::Attributes;

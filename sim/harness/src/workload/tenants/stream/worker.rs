@@ -208,7 +208,7 @@ async fn answer(
         _ => false,
     };
     match retry!(namespace, stub.respond_workflow_task_completed, request) {
-        Ok(response) => response.workflow_task,
+        Ok(response) => response.workflow_task.map(|task| *task),
         Err(status) if is_expected(&status) => None,
         Err(status) => namespace.refused("respond_workflow_task_completed", &status),
     }
