@@ -63,6 +63,8 @@ def scripts(release: Release) -> list[Entry]:
         program("usr/local/bin/tctl", source("tctl.sh")),
         folder(f"{HOME}/config", owner=image.USER),
         folder(f"{HOME}/config/dynamicconfig", owner=image.USER),
+        # That image has this file too, and DYNAMIC_CONFIG_FILE_PATH may name it without mounting one.
+        Entry(f"{HOME}/config/dynamicconfig/docker.yaml", b"# The dynamic configuration, unless DYNAMIC_CONFIG_FILE_PATH names another file.\n"),
         Entry(f"usr/share/doc/{NAME}/OTHER-PROGRAMS", source("OTHER-PROGRAMS")),
     ]
 

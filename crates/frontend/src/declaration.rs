@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
+use mainstay_base::features;
 use mainstay_base::limits::ID_LENGTH_MAX;
 
 use crate::status::{Refusal, status_of};
@@ -94,6 +95,8 @@ impl Declaration {
         record.data.insert(key.into(), value.into());
         record.lost_worker_timeout_ns =
             parse_lost_worker_timeout(&record.data)?.unwrap_or_default();
+        // The cluster's level is not known yet. The node holds a key back until the level allows it.
+        validate::search_attributes::filter_rules(&record.data, features::NEWEST)?;
         check_size(&record)?;
 
         self.0 = record;

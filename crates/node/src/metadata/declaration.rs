@@ -10,6 +10,7 @@ use mainstay_base::features;
 use mainstay_base::limits::NAMESPACE_SIZE_MAX;
 use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_engine::search_attributes::type_name;
+use mainstay_visibility::FilterRules;
 
 use crate::namespace_record::{ATTRIBUTES_PER_TYPE_MAX, LOST_WORKER_TIMEOUT, user_data_size};
 
@@ -107,7 +108,7 @@ fn add_data(
         None => {}
     }
 
-    if level < level_of_key(key) {
+    if level < level_of_entry(key, value) {
         return Err(Difference::NeedsUpgrade { key: key.into() });
     }
 
@@ -119,10 +120,13 @@ fn add_data(
     grow(record, grown, key)
 }
 
-/// The feature level from which all nodes obey a key of a namespace's data.
-fn level_of_key(key: &str) -> u32 {
+/// The feature level from which all nodes obey an entry of a namespace's data.
+fn level_of_entry(key: &str, value: &str) -> u32 {
     match key {
         LOST_WORKER_TIMEOUT => features::ACTIVITY_CONTROLS,
+        FilterRules::KEY if FilterRules::parse(value) != Some(FilterRules::default()) => {
+            features::FILTER_RULES
+        }
         _ => features::FIRST,
     }
 }
@@ -251,6 +255,19 @@ mod tests {
         ];
         assert_eq!(complete(&mut record, &more, features::NEWEST), expected);
         assert_eq!(record, before);
+    }
+
+    #[test]
+    fn only_the_rules_of_postgres_wait_for_the_upgrade() {
+        let waits = |rules: &str| {
+            let declaration = declared(0, &[(FilterRules::KEY, rules)], &[]);
+            let mut record = new_record(&declaration, NANOS_PER_DAY);
+            complete(&mut record, &declaration, features::FILTER_RULES - 1);
+            record.data.is_empty()
+        };
+
+        assert!(waits("postgres"));
+        assert!(!waits("elasticsearch"));
     }
 
     #[test]

@@ -126,6 +126,33 @@ pub(crate) fn unknown_namespace<R: Runtime>(node: &Node<R>, name: &str) -> Error
     ))
 }
 
+/// Gives a namespace that a client registers the data that this node declares for all, where the client has not chosen.
+///
+/// Nothing would add a key later, so the registration fails if one cannot be added now.
+pub(crate) fn add_to_registered<R: Runtime>(
+    node: &Node<R>,
+    record: &mut NamespaceRecord,
+) -> Result<(), Error> {
+    let declared = &node.config().for_registered;
+
+    for difference in declaration::complete(record, declared, node.level().now()) {
+        match difference {
+            Difference::NeedsUpgrade { key } => {
+                return Err(Error::FailedPrecondition(format!(
+                    "this node declares the data key {key} for each new namespace, and that is available once all nodes of the cluster are upgraded"
+                )));
+            }
+            Difference::TooLarge { .. } => {
+                let name = &record.name;
+                return Err(Error::invalid(format!("namespace {name} {difference}")));
+            }
+            // The client's own value wins.
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 /// The lines of this node's status about its declarations. A line goes away when an operator resolves the difference.
 pub(crate) fn remarks<R: Runtime>(node: &Node<R>) -> Vec<String> {
     let mut remarks = Vec::from_iter(postponement(node));

@@ -12,7 +12,6 @@ use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, join_all};
 use mainstay_shard::METADATA_GROUP;
 
-use super::declaration::{self, Difference};
 use crate::node::Node;
 use crate::routing::command_gate;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
@@ -38,9 +37,6 @@ pub(crate) async fn change_namespace<R: Runtime>(
         // The id is chosen here and not by the leader, so that the leader recognises a repeated call.
         record.id = RunId::from_random(R::random()).to_string();
     }
-    if record.revision == 0 {
-        add_default_data(node, &mut record)?;
-    }
     if node.is_single_node() {
         return store_namespace(node, record).await;
     }
@@ -49,21 +45,6 @@ pub(crate) async fn change_namespace<R: Runtime>(
     // If this node is behind, its own callers see the change a little later.
     let _known = await_namespace(node, &stored).await;
     Ok(Arc::new(stored))
-}
-
-/// Gives a new namespace the data that this node declares for all, where its creator has not chosen.
-fn add_default_data<R: Runtime>(node: &Node<R>, record: &mut NamespaceRecord) -> Result<(), Error> {
-    let defaults = &node.config().for_registered;
-    let differences = declaration::complete(record, defaults, node.level().now());
-
-    let mut differences = differences.iter();
-    match differences.find(|difference| matches!(difference, Difference::TooLarge { .. })) {
-        Some(too_large) => Err(Error::invalid(format!(
-            "namespace {} {too_large}",
-            record.name
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// A namespace on its way to the leader of the metadata group, who stores it.

@@ -39,7 +39,7 @@ use crate::jobs::batches;
 use crate::jobs::describe_batch::DescribeBatch;
 use crate::lists::request::ListRequest;
 use crate::lists::{self, gather};
-use crate::metadata::{access, deployments, namespaces};
+use crate::metadata::{access, declared, deployments, namespaces};
 use crate::node::Node;
 use crate::peer_messages::{self, MultiAnswer, WorkerKey};
 use crate::queues::task_queues::{self, key_of};
@@ -59,7 +59,7 @@ impl<R: Runtime> Service for Node<R> {
 
     fn no_namespace(&self, named: &str) -> Error {
         if self.state().has_met.load(Ordering::Acquire) {
-            return crate::metadata::declared::unknown_namespace(self, named);
+            return declared::unknown_namespace(self, named);
         }
 
         // The node's metadata may be out of date, and clients do not retry after "not found".
@@ -80,7 +80,11 @@ impl<R: Runtime> Service for Node<R> {
         self.state().registry.all()
     }
 
-    async fn put_namespace(&self, record: NamespaceRecord) -> Result<Namespace, Error> {
+    async fn put_namespace(&self, mut record: NamespaceRecord) -> Result<Namespace, Error> {
+        let is_new = record.revision == 0;
+        if is_new {
+            declared::add_to_registered(self, &mut record)?;
+        }
         namespaces::change_namespace(self, record).await
     }
 
