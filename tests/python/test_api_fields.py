@@ -16,6 +16,8 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 from raw_calls import take_task
 from support import Server
+from temporalio.api.operatorservice.v1 import service_pb2 as operator_service
+from temporalio.api.workflowservice.v1 import service_pb2 as workflow_service
 from test_compatibility_page import ALL_FEATURES, AS_IN_PRODUCTION, NAMESPACE, OFF, PAGE, SUPPORTED, assert_current, methods, states
 
 DECISIONS = tomllib.loads(Path(__file__).with_name("api_fields.toml").read_text())
@@ -154,6 +156,29 @@ def test_every_field_has_one_decision(api: Api) -> None:
     assert max(fields.values()) == 1, "two packages have a message of the same name"
     assert not sorted(fields - decisions), "these fields need a decision in api_fields.toml"
     assert not sorted(decisions - fields), "these decisions are repeated, or name no field that a request can reach"
+
+
+def test_the_server_knows_every_method_and_field_of_the_sdk(api: Api) -> None:
+    """A decoder drops what it does not know, so a newer SDK needs newer proto files."""
+    pending = []
+    for service in (*workflow_service.DESCRIPTOR.services_by_name.values(), *operator_service.DESCRIPTOR.services_by_name.values()):
+        assert not {method.name for method in service.methods} - api.methods.keys()
+        pending += [(method.input_type, api.methods[method.name].input_type) for method in service.methods]
+
+    seen, unknown = set(), []
+    while pending:
+        of_sdk, of_server = pending.pop()
+        if of_sdk is None or of_sdk.full_name in seen:
+            continue
+        seen.add(of_sdk.full_name)
+        for field in of_sdk.fields:
+            if known := of_server.fields_by_number.get(field.number):
+                pending.append((field.message_type, known.message_type))
+            else:
+                unknown.append(field.full_name)
+
+    assert "temporal.api.nexus.v1.PropagatedSerializationContext" in seen
+    assert not unknown
 
 
 def test_every_refused_field_is_in_a_request_of_its_refusal(api: Api) -> None:

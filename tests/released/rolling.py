@@ -33,13 +33,18 @@ class RollingCluster(Nodes):
 
     async def roll_to(self, binary: Path, name: str) -> None:
         """Every node is stopped and comes back with this binary."""
-        for number, server in enumerate(self.servers):
+        for number in range(len(self.servers)):
             began = time.monotonic()
-            await asyncio.to_thread(server.stop)
-            server._command[0] = str(binary)
-            server.spawn()
-            await self._await_ready(server)
+            await self.restart(number, binary)
             say(f"node-{number + 1} runs the {name} release after {time.monotonic() - began:.1f} s")
+
+    async def restart(self, number: int, binary: Path) -> None:
+        """One node is stopped and comes back with this binary."""
+        server = self.servers[number]
+        await asyncio.to_thread(server.stop)
+        server._command[0] = str(binary)
+        server.spawn()
+        await self._await_ready(server)
 
     async def finalize(self) -> None:
         """Has the newest feature level put in force: refused while a node is down, since that could still come back with the old release."""

@@ -152,6 +152,9 @@ def test_what_stops_work_has_a_line_at_the_default_level(server: Audited) -> Non
     for rate, before in ((10, None), (0, {"rate_limit": "10"})):
         server.call("UpdateTaskQueueConfig", update_queue_rate_limit={"rate_limit": {"requests_per_second": rate}}, **queue)
         server.expect("UpdateTaskQueueConfig", before=before, after={"rate_limit": str(rate)})
+    concurrency = {"concurrency_limit": {"concurrent_tasks": 3}}
+    server.call("UpdateTaskQueueConfig", update_queue_rate_limit={}, update_queue_concurrency_limit=concurrency, **queue)
+    server.expect("UpdateTaskQueueConfig", before={"rate_limit": "0", "max_running": "2"}, after={"max_running": "3"})
 
     rule = {"id": "no-mail", "activity_start": {"predicate": "ActivityType = 'Mail'"}, "actions": [{"activity_pause": {}}]}
     server.call("CreateWorkflowRule", namespace="default", spec=rule)

@@ -26,11 +26,14 @@ DISABLED = "PERMISSION_DENIED"
 FAILS_FOR_THE_OWNER = {
     # These are the rows "unimplemented" of docs/using/compatibility.md.
     "DescribeDeployment": "UNIMPLEMENTED",
+    "DescribeNamespaceRestore": "UNIMPLEMENTED",
     "FetchWorkerConfig": "UNIMPLEMENTED",
     "GetCurrentDeployment": "UNIMPLEMENTED",
     "GetDeploymentReachability": "UNIMPLEMENTED",
     "ListDeployments": "UNIMPLEMENTED",
+    "RestoreNamespace": "UNIMPLEMENTED",
     "SetCurrentDeployment": "UNIMPLEMENTED",
+    "SoftDeleteNamespace": "UNIMPLEMENTED",
     "TriggerWorkflowRule": "UNIMPLEMENTED",
     "UpdateWorkerConfig": "UNIMPLEMENTED",
     "UpdateWorkerDeploymentVersionComputeConfig": "UNIMPLEMENTED",
