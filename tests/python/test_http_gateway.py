@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 from urllib.parse import quote
 
 import pytest
@@ -30,7 +29,7 @@ LENIENT = "Temporal refuses it, and releases have accepted it"
 NO_ELEMENT = "Temporal takes what is in the brackets for a further element"
 NEEDS_JSON = "a body must be declared as JSON, against cross-site request forgery"
 # Where Mainstay answers otherwise on purpose: a part of the case's name, Mainstay's answer, and why.
-DIFFERENCES: list[tuple[str, Any, str]] = [
+DIFFERENCES: list[tuple[str, object, str]] = [
     ("reportStats[]=", False, LENIENT),
     ("reportStats.x=", False, LENIENT),
     ("&x=%zz", True, LENIENT),
@@ -77,12 +76,12 @@ class Gateway:
             return self.send(method, location, body, headers)
         return status, text
 
-    def call(self, method: str, target: str, body: str = "") -> Any:
+    def call(self, method: str, target: str, body: str = "") -> dict:
         status, text = self.send(method, target, body)
         assert status == 200, text
         return json.loads(text)
 
-    def answer(self, case: Case) -> Any:
+    def answer(self, case: Case) -> object:
         """What the case's probe sees, or `REFUSED`."""
         id = str(uuid.uuid4())
         tokens = {"{TOKEN}": base64.b64encode(self.token), "{TOKEN:url}": base64.urlsafe_b64encode(self.token),
@@ -107,25 +106,25 @@ class Accepted:
     text: str
 
     @property
-    def json(self) -> Any:
+    def json(self) -> dict:
         return json.loads(self.text)
 
     @property
-    def started(self) -> Any:
+    def started(self) -> dict:
         history = self.gateway.call("GET", f"{NAMESPACE}/workflows/{self.id}/history?noPayloadShorthand")
         return history["history"]["events"][0]["workflowExecutionStartedEventAttributes"]
 
     @property
-    def schedule(self) -> Any:
+    def schedule(self) -> dict:
         return self.gateway.call("GET", f"{NAMESPACE}/schedules/{self.id}")["schedule"]
 
 
-def decoded(payload: Any) -> list[str]:
+def decoded(payload: dict) -> list[str]:
     metadata = {name: base64.b64decode(value).decode("latin-1") for name, value in sorted(payload.get("metadata", {}).items())}
     return [*metadata.values(), base64.b64decode(payload.get("data", "")).decode("latin-1")]
 
 
-PROBES: dict[str, Callable[[Accepted], Any]] = {
+PROBES: dict[str, Callable[[Accepted], object]] = {
     "nothing": lambda a: "accepted",
     "stats": lambda a: "stats" in a.json,
     "count": lambda a: len(a.json.get("executions", [])),
@@ -210,7 +209,7 @@ def test_quotes_are_escaped_in_each_url_of_a_connection_and_in_no_body(gateway: 
     body = json.dumps({"workflowType": {"name": "Quoted"}, "taskQueue": {"name": "q"}, "input": [text]}, indent=1)
     connection = http.client.HTTPConnection("127.0.0.1", gateway.port, timeout=30)
 
-    def call(method: str, target: str, body: Any = None) -> Any:
+    def call(method: str, target: str, body: str | Iterator[bytes] | None = None) -> dict:
         connection.request(method, NAMESPACE + target, body, {"Content-Type": "application/json"})
         answer = connection.getresponse()
         assert answer.status == 200
@@ -226,6 +225,16 @@ def test_quotes_are_escaped_in_each_url_of_a_connection_and_in_no_body(gateway: 
             assert event["workflowExecutionStartedEventAttributes"]["input"] == [text]
     finally:
         connection.close()
+
+
+def test_a_large_form_is_refused_in_few_words(gateway: Gateway) -> None:
+    def refusal(target: str, form: str) -> str:
+        status, text = gateway.send("POST", target, form, (("Content-Type", FORM),))
+        assert status == 400 and len(text) < 1_000, text[:1_000]
+        return text
+
+    assert "page_size" in refusal(f"{NAMESPACE}/workflows", "pageSize=" + "x" * 1_000_000)
+    assert "build_ids has more than" in refusal(f"{NAMESPACE}/task-queues/q", "versions.buildIds=a&" * 100_001)
 
 
 def test_a_form_from_another_site_is_refused(gateway: Gateway) -> None:

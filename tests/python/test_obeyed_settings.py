@@ -13,15 +13,19 @@ import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import pytest
+from google.protobuf.message import Message
 from support import Server, free_port, until
 from support.server import KEEPS_CONNECTIONS
 from temporalio.api.enums.v1 import EventType, WorkerDeploymentVersionStatus
 from temporalio.api.workflowservice.v1 import WorkflowServiceStub
 from wire_calls import Deployment, Run, Wire, WireError, states, wire_to
 from wire_calls import commands as c
+
+# isort: split
+# `wire_calls` has put the conformance suite on the path.
+from conformance.scenarios.nexus_system import signal_with_start
 
 HOUR = 3_600
 DEFAULT = {"namespace": "default"}
@@ -35,7 +39,7 @@ class Configurable:
     metrics_port: int
     reloads: int = 0
 
-    def set(self, settings: dict[str, Any], constraints: dict[str, str] | None = None) -> None:
+    def set(self, settings: dict[str, object], constraints: dict[str, str] | None = None) -> None:
         """Replaces all values, and waits until they apply."""
         self.reloads += 1
         values = {key: [{"value": value, "constraints": constraints or {}}] for key, value in settings.items()}
@@ -79,7 +83,7 @@ def move_to_new_namespace(w: Wire) -> dict[str, str]:
     return {"namespace": w.namespace}
 
 
-def refusal(answer: Any) -> str:
+def refusal(answer: Message | WireError) -> str:
     """The text of an error, or nothing if the call succeeded."""
     return answer.message if isinstance(answer, WireError) else ""
 
@@ -88,15 +92,15 @@ def fresh() -> str:
     return uuid.uuid4().hex
 
 
-def capabilities(w: Wire) -> Any:
+def capabilities(w: Wire) -> Message:
     return w.quiet("DescribeNamespace", namespace=w.namespace).namespace_info.capabilities
 
 
-def start_operation(w: Wire, **fields: Any) -> Any:
+def start_operation(w: Wire) -> Message | WireError:
     """Starts a standalone Nexus operation that no worker handles."""
     id = fresh()
     w.at_end("TerminateNexusOperationExecution", operation_id=id)
-    return w.call("StartNexusOperationExecution", operation_id=id, endpoint=w.endpoint(f"e{id}"), service="s", operation="o", may_fail=True, **fields)
+    return w.call("StartNexusOperationExecution", operation_id=id, endpoint=w.endpoint(f"e{id}"), service="s", operation="o", may_fail=True)
 
 
 # -- keys that can be set ------------------------------------------------------------------------------------------------------
@@ -231,8 +235,11 @@ def test_allowed_addresses_of_callbacks(config: Configurable, w: Wire, key: str)
     assert call.body == b'"done"'
 
 
-@pytest.mark.parametrize("prefix", ["component.nexusoperations", "nexusoperation"])
-def test_url_for_the_result_of_an_operation(config: Configurable, w: Wire, prefix: str) -> None:
+@pytest.mark.parametrize(("template_key", "switch"), [
+    ("component.nexusoperations.callback.endpoint.template", "component.nexusoperations.useSystemCallbackURL"),
+    ("nexusoperation.callback.endpoint.template", "nexusoperation.useSystemCallbackURL"),
+])
+def test_url_for_the_result_of_an_operation(config: Configurable, w: Wire, template_key: str, switch: str) -> None:
     def callback_url() -> str:
         w.start(fresh())
         w.turn(w.operation())
@@ -242,10 +249,10 @@ def test_url_for_the_result_of_an_operation(config: Configurable, w: Wire, prefi
         return task.request.start_operation.callback
 
     origin = w.outside().url
-    template = {f"{prefix}.callback.endpoint.template": origin + "/{{.NamespaceName}}/results"}
+    template = {template_key: origin + "/{{.NamespaceName}}/results"}
     config.set(template)
     assert callback_url() == "temporal://system"
-    config.set(template | {f"{prefix}.useSystemCallbackURL": False})
+    config.set(template | {switch: False})
     assert callback_url() == f"{origin}/default/results"
 
 
@@ -259,9 +266,9 @@ def test_pending_operations_of_a_run(config: Configurable, w: Wire, key: str) ->
     assert "limit of 35" in refusal(w.complete(w.poll_workflow(), w.operation(), may_fail=True))
 
 
-@pytest.mark.parametrize("prefix", ["component.nexusoperations", "nexusoperation"])
-def test_longest_timeout_of_an_operation(config: Configurable, w: Wire, prefix: str) -> None:
-    config.set({f"{prefix}.limit.scheduleToCloseTimeout": "1h"}, DEFAULT)
+@pytest.mark.parametrize("key", ["component.nexusoperations.limit.scheduleToCloseTimeout", "nexusoperation.limit.scheduleToCloseTimeout"])
+def test_longest_timeout_of_an_operation(config: Configurable, w: Wire, key: str) -> None:
+    config.set({key: "1h"}, DEFAULT)
     run = w.start()
     w.turn(w.operation(schedule_to_close_timeout=60), w.operation(schedule_to_close_timeout=2 * HOUR))
     assert sorted(operation.schedule_to_close_timeout.seconds for operation in w.describe(run).pending_nexus_operations) == [60, HOUR]
@@ -293,6 +300,134 @@ def test_workflows_can_be_paused(config: Configurable, w: Wire) -> None:
     config.set({"frontend.WorkflowPauseEnabled": True}, DEFAULT)
     states.pause(w, run)
     assert w.no_workflow_task() is None
+
+
+def test_signals_can_be_listed_by_their_request_ids(config: Configurable, w: Wire) -> None:
+    def is_listed() -> bool:
+        run, request_id = w.start(fresh()), w.request_id()
+        w.signal(run, request_id=request_id)
+        return request_id in w.describe(run).workflow_extended_info.request_id_infos
+
+    assert not is_listed()
+    config.set({"history.enableCHASMSignalBacklinks": True}, DEFAULT)
+    assert is_listed()
+
+
+def test_callbacks_of_updates(config: Configurable, w: Wire) -> None:
+    def callbacks_of_accepted_update() -> int:
+        run = w.start(fresh())
+        w.turn()
+        fields = w.update_request(run, wait="ACCEPTED")
+        fields["request"].update(request_id=fresh(), completion_callbacks=[{"nexus": {"url": outside.url}}])
+        sent = w.begin("UpdateWorkflowExecution", timeout=60, **fields)
+        task = w.poll_workflow()
+        w.complete(task, messages=[c.accept(task.messages[0])])
+        sent.result()
+        return len(w.describe(run).callbacks)
+
+    outside = w.outside()
+    allowed = {"callback.allowedAddresses": [{"Pattern": outside.address, "AllowInsecure": True}]}
+    config.set(allowed)
+    assert callbacks_of_accepted_update() == 0
+    config.set(allowed | {"history.enableUpdateCallbacks": True})
+    assert callbacks_of_accepted_update() == 1
+
+
+def test_callbacks_of_standalone_activities(config: Configurable, w: Wire) -> None:
+    outside = w.outside()
+    allowed = {"callback.allowedAddresses": [{"Pattern": outside.address, "AllowInsecure": True}]}
+    callbacks = [{"nexus": {"url": outside.url}}]
+    config.set(allowed)
+    assert refusal(w.start_activity(completion_callbacks=callbacks, may_fail=True))
+
+    config.set(allowed | {"activity.enableCallbacks": True})
+    w.start_activity(completion_callbacks=callbacks)
+    w.complete_activity(w.poll_activity(), "done")
+    (call := outside.take()).answer()
+    assert call.body == b'"done"'
+
+
+def test_workflows_can_signal_with_start(config: Configurable, w: Wire) -> None:
+    w.start("refused", task_queue=w.id("refused"))
+    assert refusal(w.complete(w.poll_workflow(w.id("refused")), signal_with_start(w), may_fail=True))
+
+    config.set({"history.enableSignalWithStartFromWorkflow": True})
+    run = w.start()
+    w.turn(signal_with_start(w))
+    assert w.await_event(run, "NEXUS_OPERATION_COMPLETED")
+
+
+def test_workflow_rules_can_be_switched_on(config: Configurable, w: Wire) -> None:
+    assert w.expect_error("ListWorkflowRules").code == "UNIMPLEMENTED"
+    config.set({"frontend.workflowRulesAPIsEnabled": True}, DEFAULT)
+    assert not refusal(w.expect_error("ListWorkflowRules"))
+
+
+def test_namespaces_can_be_protected(config: Configurable, w: Wire) -> None:
+    move_to_new_namespace(w)
+    config.set({"worker.protectedNamespaces": [w.namespace]})
+    assert "protected from deletion" in refusal(w.expect_error("DeleteNamespace", namespace=w.namespace))
+    config.set({})
+    assert w.call("DeleteNamespace", namespace=w.namespace).deleted_namespace
+
+
+def test_batch_jobs_can_be_switched_off(config: Configurable, w: Wire) -> None:
+    assert not refusal(w.expect_error("ListBatchOperations"))
+    config.set({"frontend.enableBatcher": False}, DEFAULT)
+    assert w.expect_error("ListBatchOperations").code == "PERMISSION_DENIED"
+
+
+def test_queries_can_be_switched_off(config: Configurable, w: Wire) -> None:
+    run = w.start()
+    w.turn()
+    query = w.begin_query(run)
+    w.answer_query(w.poll_workflow(), "answer")
+    assert not refusal(query.result())
+
+    config.set({"system.disallowQuery": True}, DEFAULT)
+    assert w.begin_query(run).result().code == "INVALID_ARGUMENT"
+
+
+def test_number_of_priorities(config: Configurable, w: Wire) -> None:
+    # With the default of five levels, 9 and 7 would be equal, and a task without a priority would come before 4.
+    config.set({"matching.priorityLevels": 10})
+    w.start()
+    w.turn(*(w.activity(str(key), priority={"priority_key": key}) for key in (9, 7, 0, 4)))
+    assert [w.poll_activity().activity_id for _ in range(4)] == ["4", "0", "7", "9"]
+
+
+def test_how_long_pollers_are_described(config: Configurable, w: Wire) -> None:
+    def pollers() -> int:
+        return len(w.quiet("DescribeTaskQueue", task_queue=w.tq).pollers)
+
+    w.start()
+    w.turn()
+    assert pollers()
+    config.set({"matching.PollerHistoryTTL": "1s"})
+    until(lambda: not pollers())
+
+
+def test_default_timeout_of_workflow_tasks(config: Configurable, w: Wire) -> None:
+    def timeout() -> int:
+        return w.describe(w.start(fresh())).execution_config.default_workflow_task_timeout.seconds
+
+    assert timeout() == 10
+    config.set({"history.defaultWorkflowTaskTimeout": "60s"}, DEFAULT)
+    assert timeout() == 60
+
+
+def test_headers_can_be_hidden_from_handlers(config: Configurable, w: Wire) -> None:
+    def shown_headers() -> list[str]:
+        w.start(fresh())
+        w.turn(w.operation(nexus_header={"x-secret-a": "1", "x-open": "2"}))
+        task = w.poll_nexus()
+        w.start_nexus(task)
+        w.turn()
+        return sorted(name for name in task.request.header if name.startswith("x-"))
+
+    assert shown_headers() == ["x-open", "x-secret-a"]
+    config.set({"frontend.nexusRequestHeadersBlacklist": ["x-secret-*"]})
+    assert shown_headers() == ["x-open"]
 
 
 @pytest.mark.parametrize("key", ["frontend.namespaceRPS", "frontend.globalNamespaceRPS"])
@@ -355,7 +490,7 @@ def test_limits_of_worker_deployments(config: Configurable, w: Wire, key: str, v
 def test_when_the_drainage_of_a_version_is_checked(config: Configurable, w: Wire) -> None:
     grace, interval = "matching.wv.VersionDrainageStatusVisibilityGracePeriod", "matching.wv.VersionDrainageStatusRefreshInterval"
 
-    def replaced_version(name: str, with_a_run: bool) -> tuple[Callable[[], Any], Run | None]:
+    def replaced_version(name: str, with_a_run: bool) -> tuple[Callable[[], Message], Run | None]:
         deployment = Deployment(w, "1", "2", name=name, types=("WORKFLOW",), queues=[w.id(name)])
         deployment.current("1")
         run = w.start(name, task_queue=w.id(name)) if with_a_run else None
@@ -364,7 +499,7 @@ def test_when_the_drainage_of_a_version_is_checked(config: Configurable, w: Wire
         deployment.current("2")
         return lambda: deployment.describe_version("1").worker_deployment_version_info, run
 
-    def is_drained(info: Any) -> bool:
+    def is_drained(info: Message) -> bool:
         return info.status == WorkerDeploymentVersionStatus.WORKER_DEPLOYMENT_VERSION_STATUS_DRAINED
 
     # Both default to three minutes, which no wait here reaches.

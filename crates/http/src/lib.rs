@@ -32,6 +32,7 @@ pub use dialect::{Dialect, PayloadReading};
 pub use handler::{Handler, paths};
 pub use history::{Events, HistoryFile};
 pub use json::UnknownNames;
+pub use request_line::RequestLineScanner;
 pub use serve::{Bounds, Socket, serve, serve_with};
 
 use std::path::PathBuf;

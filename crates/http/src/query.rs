@@ -5,16 +5,18 @@
 
 use std::borrow::Cow;
 
+use mainstay_api::wire::repeated_max;
 use prost_reflect::{
     Cardinality, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value,
 };
 
 use crate::json::{from_base64, spelling};
 use crate::problem::Problem;
-use mainstay_api::wire::repeated_max;
 
 /// How many steps a name may have. Types can contain themselves, so names could be of any length.
 const STEPS_MAX: usize = 16;
+/// How many characters of an invalid value its error repeats. A value in a form may have megabytes.
+const SHOWN_MAX: usize = 200;
 
 /// Resolves a dotted name to the fields from `message` down to the named one. `None` if there is no such field.
 pub(crate) fn resolve(message: &MessageDescriptor, name: &str) -> Option<Vec<FieldDescriptor>> {
@@ -140,8 +142,9 @@ fn is_list(fields: &[FieldDescriptor]) -> bool {
 /// Parses the text of one value of a field.
 fn parse(field: &FieldDescriptor, text: &str) -> Result<Value, Problem> {
     let expected = |what: &str| {
+        let shown: String = text.chars().take(SHOWN_MAX).collect();
         Problem::invalid(format!(
-            "invalid value {text:?} for {}: not {what}",
+            "invalid value {shown:?} for {}: not {what}",
             field.name()
         ))
     };

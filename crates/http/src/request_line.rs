@@ -23,7 +23,7 @@ const LINE_KEPT: usize = 64;
 /// A connection whose request lines are escaped as they are read.
 pub(crate) struct Escaping<S> {
     stream: S,
-    scanner: Scanner,
+    scanner: RequestLineScanner,
     /// Escaped bytes that the reader has yet to get. They are at most three times those of one read.
     pending: Bytes,
 }
@@ -32,7 +32,7 @@ impl<S> Escaping<S> {
     pub(crate) fn new(stream: S) -> Self {
         Self {
             stream,
-            scanner: Scanner::default(),
+            scanner: RequestLineScanner::default(),
             pending: Bytes::new(),
         }
     }
@@ -108,15 +108,15 @@ enum Position {
 
 /// Follows the requests of one connection, however its bytes are cut into reads.
 #[derive(Default)]
-struct Scanner {
+pub struct RequestLineScanner {
     position: Position,
     /// The first bytes of the current line, in lower case.
     line: Vec<u8>,
 }
 
-impl Scanner {
+impl RequestLineScanner {
     /// Takes the next bytes of the connection. Returns them escaped, or `None` if they need no change.
-    fn escape(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub fn escape(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut escaped: Option<Vec<u8>> = None;
         let mut done = 0;
 

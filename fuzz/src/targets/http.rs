@@ -2,6 +2,7 @@
 //!
 //! An input is a request as text: verb and address on the first line, a header on each further one, and after an empty line the body.
 //! Good ones are made from the API's own description (its OpenAPI document), so every route is met; bodies are messages as JSON.
+//! Each input also goes through the scanner that escapes request lines, which a connection has before the handler.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use mainstay_base::Prng;
-use mainstay_http::Handler;
+use mainstay_http::{Handler, RequestLineScanner};
 use prost_reflect::MessageDescriptor;
 
 use super::{Target, shape};
@@ -60,7 +61,7 @@ fn request(input: &[u8]) -> Option<Request<Full<Bytes>>> {
     let body = input.get(end + 2..).unwrap_or_default();
     let mut lines = input[..end].split(|byte| *byte == b'\n');
     let (verb, address) = split_at(lines.next()?, b' ')?;
-    let uri = Uri::try_from(address)
+    let uri = Uri::try_from(escaped(address))
         .ok()
         .filter(|uri| uri.path().starts_with('/'))?;
     let mut request = Request::builder()
@@ -76,6 +77,48 @@ fn request(input: &[u8]) -> Option<Request<Full<Bytes>>> {
 fn split_at(line: &[u8], at: u8) -> Option<(&[u8], &[u8])> {
     let at = line.iter().position(|byte| *byte == at)?;
     Some((&line[..at], &line[at + 1..]))
+}
+
+/// An address as the scanner of request lines should leave it.
+fn escaped(address: &[u8]) -> Vec<u8> {
+    let escape = |byte: &u8| match byte {
+        b'"' | b'<' | b'>' | b'`' => format!("%{byte:02X}").into_bytes(),
+        _ => vec![*byte],
+    };
+    address.iter().flat_map(escape).collect()
+}
+
+/// What hyper gets from a connection that delivers `sent` in reads of `size` bytes.
+fn scanned(sent: &[u8], size: usize) -> Vec<u8> {
+    let mut scanner = RequestLineScanner::default();
+    sent.chunks(size)
+        .flat_map(|read| scanner.escape(read).unwrap_or_else(|| read.to_vec()))
+        .collect()
+}
+
+/// Checks that the scanner changes request lines and no body, wherever the reads end.
+fn judge_scanner(input: &[u8]) -> Result<(), String> {
+    let size = 1 + input.len() % 61;
+    if scanned(input, size) != scanned(input, usize::MAX) {
+        return Err("the escaping depends on where reads end".into());
+    }
+
+    // The input is the body of two requests on one connection. It looks like a request itself, which must not mislead
+    // the scanner.
+    let two_requests = |address: &[u8]| {
+        let rest = format!(" HTTP/1.1\r\nContent-Length: {}\r\n\r\n", input.len());
+        [&b"POST /"[..], address, rest.as_bytes(), input]
+            .concat()
+            .repeat(2)
+    };
+    let address = input
+        .split(|byte| *byte == b'\n')
+        .next()
+        .unwrap_or_default();
+    if scanned(&two_requests(address), size) != two_requests(&escaped(address)) {
+        return Err("a body was changed, or a request line was not escaped".into());
+    }
+    Ok(())
 }
 
 /// What no request may be answered with: a fault of the server, or JSON that is none.
@@ -166,7 +209,7 @@ impl Http {
             };
         }
         if prng.below(2) == 0 {
-            const QUERIES: [&str; 11] = [
+            const QUERIES: [&str; 12] = [
                 "?pretty",
                 "?noPayloadShorthand",
                 "?execution.runId=&maximumPageSize=2",
@@ -175,6 +218,7 @@ impl Http {
                 "?waitNewEvent=true",
                 "?taskQueueType=2&task_queue_type=X",
                 "?a.b.c=d&a=%FF&&=",
+                "?query=`WorkflowId`>\"w\"",
                 "?reportStats=True&report_stats=True&nextPageToken=AA%0AAA",
                 "?apiMode=1&versions.buildIds[]=a&taskQueueTypes[0]=1&][=",
                 "?startTime=2030-01-01T1:00:00,5Z&endTime=2030-01-02T00:00:00%2B01:00",
@@ -242,7 +286,21 @@ impl Target for Http {
         );
         let form = "POST /namespaces/default/workflows\nhost: localhost\ngrpc-timeout: 30m\n\
                     content-type: application/x-www-form-urlencoded\n\nquery=WorkflowId%3D%27w1%27&pageSize=2";
-        vec![start.into_bytes(), history.into_bytes(), form.into()]
+        // Values in the spellings that only Temporal's parser has.
+        let schedule = serde_json::json!({"schedule": {
+            "spec": {"startTime": "2030-01-01T1:00:00,5Z", "interval": [{"interval": "+90.s", "phase": ".5s"}]},
+            "policies": {"overlapPolicy": "buffer-one"},
+            "state": {"remainingActions": "2e1", "paused": true},
+            "action": {"startWorkflow": {
+                "workflowId": "w1", "workflowType": {"name": "T"}, "taskQueue": {"name": "q", "kind": 1.0},
+                "input": [{"data": 1}, {"metadata": {"encoding": "anNvbi9wbGFpbg=="}, "data": "MQ=="}],
+            }},
+        }});
+        let schedule =
+            format!("POST /api/v1/namespaces/default/schedules/w1\n{HEADERS}\n\n{schedule}");
+        [start, history, form.into(), schedule]
+            .map(String::into_bytes)
+            .into()
     }
 
     fn generate(&mut self, prng: &mut Prng) -> Option<Vec<u8>> {
@@ -258,6 +316,7 @@ impl Target for Http {
         if self.inputs > INPUTS {
             self.reset();
         }
+        judge_scanner(input)?;
         let Some(request) = request(input) else {
             return Ok("no request".into());
         };

@@ -1,31 +1,10 @@
 //! Keys of Temporal's dynamic configuration that cannot be set here, and what to tell an operator who sets one.
 
-use mainstay_base::limits::{
-    HISTORY_COUNT_MAX, ID_LENGTH_MAX, MEMO_SIZE_MAX, PENDING_MAX, SIGNALS_MAX,
-    UPDATES_IN_FLIGHT_MAX, UPDATES_MAX,
-};
 use mainstay_base::wildcard;
 use serde_json::{Map, Value};
 
-use super::values::{boolean, size};
+use super::values::boolean;
 use super::{KEYS, Verdict};
-
-/// Limits that are constants here.
-const FIXED: [(&str, u64); 10] = [
-    ("limit.memoSize.error", MEMO_SIZE_MAX as u64),
-    ("limit.maxIDLength", ID_LENGTH_MAX as u64),
-    ("limit.historyCount.error", HISTORY_COUNT_MAX.unsigned_abs()),
-    ("limit.numPendingActivities.error", PENDING_MAX as u64),
-    ("limit.numPendingChildExecutions.error", PENDING_MAX as u64),
-    ("limit.numPendingSignals.error", PENDING_MAX as u64),
-    ("limit.numPendingCancelRequests.error", PENDING_MAX as u64),
-    (
-        "history.maximumSignalsPerExecution",
-        SIGNALS_MAX.unsigned_abs(),
-    ),
-    ("history.maxInFlightUpdates", UPDATES_IN_FLIGHT_MAX as u64),
-    ("history.maxTotalUpdates", UPDATES_MAX as u64),
-];
 
 /// The edit distance up to which an unknown name is taken for a typo of a known one.
 const TYPO_EDITS: usize = 2;
@@ -86,17 +65,6 @@ fn equals_fixed(key: &str, value: &str, fixed: &str) -> bool {
 /// Judges the value of a key that cannot be set. It counts as obeyed if it equals what is fixed here. `value` is `None`
 /// for a list or a map that the key does not take.
 pub(super) fn judge(key: &str, value: Option<&str>) -> Verdict {
-    if let Some((_, fixed)) = FIXED
-        .iter()
-        .find(|(known, _)| key.eq_ignore_ascii_case(known))
-    {
-        return if value.and_then(size) == Some(*fixed) {
-            Verdict::Obeyed
-        } else {
-            Verdict::NotObeyed(format!("this limit is fixed at {fixed}"))
-        };
-    }
-
     // `decisions.txt` gives a kind and a text for Temporal's keys. The text of a `fixed` key is its value here, and
     // that of the other kinds is the reason.
     Verdict::NotObeyed(match decision(key) {
@@ -117,16 +85,15 @@ pub(super) fn judge(key: &str, value: Option<&str>) -> Verdict {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::fs;
     use std::path::Path;
+    use std::{env, fs};
 
+    use super::super::keys::key_of;
     use super::*;
 
     #[test]
     fn every_key_of_temporal_has_a_decision() {
-        let is_known = |key: &str| {
-            KEYS.iter().any(|known| known.name == key) || FIXED.iter().any(|(name, _)| *name == key)
-        };
+        let is_known = |key: &str| KEYS.iter().any(|known| known.name == key);
         let undecided: Vec<_> = temporal_keys()
             .filter(|key| !is_known(key) && decision(key).is_none())
             .collect();
@@ -169,18 +136,23 @@ mod tests {
         );
     }
 
+    /// A test cannot show a key that it never sets. Keys with a fixed value need not be set.
     #[test]
-    fn every_test_that_is_named_exists() {
-        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        for (file, function, _) in evidence() {
+    fn every_test_that_is_named_exists_and_sets_its_keys() {
+        // The variable is read when the test runs, since a build may be kept while its checkout moves.
+        let folder = env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is");
+        let repository = Path::new(&folder).join("../..");
+
+        for (file, function, keys) in evidence() {
             let source = fs::read_to_string(repository.join(file)).expect(file);
-            let is_defined = ["def", "fn"]
-                .iter()
-                .any(|keyword| source.contains(&format!("{keyword} {function}(")));
             assert!(
-                is_defined,
+                source.contains(&format!("def {function}(")),
                 "evidence.txt names {function}, which {file} does not have"
             );
+
+            for key in keys.into_iter().filter(|key| key_of(key).is_some()) {
+                assert!(source.contains(key), "{file} does not set {key}");
+            }
         }
     }
 
