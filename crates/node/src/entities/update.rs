@@ -63,6 +63,13 @@ pub(crate) struct AwaitedUpdate {
     update: Option<Arc<Update>>,
 }
 
+impl AwaitedUpdate {
+    /// How the leader's memory says that it has ended. An acceptance in the history overrules that.
+    fn fate(&self) -> Option<Fate> {
+        self.update.as_ref()?.fate()
+    }
+}
+
 /// How far an update has come.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Progress {
@@ -105,30 +112,15 @@ pub(crate) async fn update_workflow<R: Runtime>(
         namespace_id: namespace.id.clone(),
         workflow_id: execution.workflow_id,
     };
-    let group = node.route(&entity);
     let update = request.request.unwrap_or_default();
     let stage = request
         .wait_policy
         .map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
 
-    // A caller that names no run means the current one, also if that changes before the update is accepted.
-    let mut further_runs = if execution.run_id.is_empty() {
-        FURTHER_RUNS_MAX
-    } else {
-        0
-    };
+    let (mut run, _) = history::read_run(node, node.route(&entity), &entity, &execution.run_id)?;
 
-    loop {
-        let (run, _) = history::read_run(node, group, &entity, &execution.run_id)?;
-
-        // A caller may require that the run belongs to a certain chain.
-        let first = &request.first_execution_run_id;
-        if !first.is_empty()
-            && *first != history::read_details(node, group, &entity, run)?.first_execution_run_id
-        {
-            forget_run(node, &entity, run).await?;
-            return Err(Error::not_found("workflow execution not found"));
-        }
+    for _ in 0..=FURTHER_RUNS_MAX {
+        check_chain(node, &entity, run, &request.first_execution_run_id).await?;
 
         let error = match admit_update(node, entity.clone(), run, update.clone()).await {
             Ok(awaited) => {
@@ -140,25 +132,53 @@ pub(crate) async fn update_workflow<R: Runtime>(
             Err(error) => error,
         };
 
-        if further_runs == 0 || !is_for_newer_run(node, &entity, run, &error)? {
+        // A caller that names no run means the current one, also if that changes before the update is accepted.
+        if !execution.run_id.is_empty() {
             return Err(error);
         }
+        let Some(next_run) = next_run_for_update(node, &entity, run, &error)? else {
+            return Err(error);
+        };
         sometimes!("update: taken to the next run");
-        further_runs -= 1;
+        run = next_run;
     }
+
+    // SDKs retry this error after a pause.
+    Err(mainstay_engine::closing())
 }
 
-/// Whether an update that `run` has ended with this error, and never accepted, belongs to the run that is current now.
-fn is_for_newer_run<R: Runtime>(
+/// Fails if the caller requires a chain, by the id of its first run, and `run` belongs to another.
+async fn check_chain<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    first_run_id: &str,
+) -> Result<(), Error> {
+    if first_run_id.is_empty() {
+        return Ok(());
+    }
+
+    let details = history::read_details(node, node.route(entity), entity, run)?;
+    if details.first_execution_run_id == first_run_id {
+        return Ok(());
+    }
+
+    forget_run(node, entity, run).await?;
+    Err(Error::not_found("workflow execution not found"))
+}
+
+/// The run that takes over an update which `run` has ended with `error`. None unless the error says that `run` has
+/// closed without accepting the update.
+fn next_run_for_update<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     run: RunId,
     error: &Error,
-) -> Result<bool, Error> {
+) -> Result<Option<RunId>, Error> {
     let was_never_admitted = *error == already_completed();
     let has_successor = *error == mainstay_engine::closing();
     if !was_never_admitted && !has_successor && *error != aborted_by_closing() {
-        return Ok(false);
+        return Ok(None);
     }
 
     // A workflow that was deleted has no current run.
@@ -167,26 +187,32 @@ fn is_for_newer_run<R: Runtime>(
     let execution = shard.execution(entity).map_err(unreadable)?;
     let current = execution.and_then(|execution| execution.current_run_id.parse::<RunId>().ok());
     let Some(current) = current.filter(|current| *current != run) else {
-        return Ok(false);
+        return Ok(None);
     };
+    let Some(record) = shard.run(entity, run).map_err(unreadable)? else {
+        return Ok(None);
+    };
+
+    // No run of a chain is skipped, even if it has closed too: it may have accepted the update from another call.
+    let details = history::read_details(node, group, entity, run)?;
+    let successor = details.successor_run_id.parse::<RunId>().ok();
 
     // The run was replaced between its lookup and the admission.
     if was_never_admitted {
-        return Ok(true);
+        return Ok(successor.or(Some(current)));
     }
 
-    let chain_of = |run| {
-        history::read_details(node, group, entity, run)
-            .map(|details| details.first_execution_run_id)
-    };
-    let record = shard.run(entity, run).map_err(unreadable)?;
-    Ok(match record.map(|record| record.status()) {
-        Some(Status::ContinuedAsNew) => has_successor,
+    match record.status() {
+        Status::ContinuedAsNew if has_successor => Ok(successor),
         // Only a reset terminates a run and goes on in the same chain.
-        Some(Status::Terminated) => chain_of(run)? == chain_of(current)?,
+        Status::Terminated => {
+            let of_current = history::read_details(node, group, entity, current)?;
+            let was_reset = of_current.first_execution_run_id == details.first_execution_run_id;
+            Ok(was_reset.then_some(current))
+        }
         // An update would end the backoff of a retry or a cron run at once. So that is left to the SDK's slower retry.
-        _ => false,
-    })
+        _ => Ok(None),
+    }
 }
 
 /// Answers PollWorkflowExecutionUpdate: waits for a stage of an update that was sent earlier.
@@ -475,6 +501,10 @@ pub(crate) async fn await_update<R: Runtime>(
 
 /// How far an update has come now. It is an error if the update was aborted.
 fn update_progress<R: Runtime>(node: &Node<R>, awaited: &AwaitedUpdate) -> Result<Progress, Error> {
+    // The completion that closes a run gives a fate also to the updates that it accepts. So a fate counts only
+    // together with rows that were read after it.
+    let had_fate = awaited.fate().is_some();
+
     let shard = node.shard(node.route(&awaited.entity))?;
     // Read the run before the update's row. If the run is still open here, a missing row means that the update is not
     // accepted yet.
@@ -482,7 +512,7 @@ fn update_progress<R: Runtime>(node: &Node<R>, awaited: &AwaitedUpdate) -> Resul
         .run(&awaited.entity, awaited.run)
         .map_err(unreadable)?;
     let row = update_record(node, &awaited.entity, awaited.run, &awaited.id)?.unwrap_or_default();
-    let progress = progress_by_rows(node, awaited, record, &row)?;
+    let progress = progress_by_rows(node, awaited, record, &row, had_fate)?;
 
     // The context is that of the request which the worker got, whatever a later caller with the same update id sends.
     let has_row = row.admitted_event_id != 0 || row.accepted_event_id != 0;
@@ -500,11 +530,13 @@ fn update_progress<R: Runtime>(node: &Node<R>, awaited: &AwaitedUpdate) -> Resul
 }
 
 /// The stage and the outcome of an update, given the record of its run and its own row, which is empty if it has none.
+/// `had_fate` says whether it had a fate before those were read.
 fn progress_by_rows<R: Runtime>(
     node: &Node<R>,
     awaited: &AwaitedUpdate,
     record: Option<RunRecord>,
     row: &UpdateRecord,
+    had_fate: bool,
 ) -> Result<Progress, Error> {
     if row.completed_event_id != 0 {
         let outcome = outcome(node, awaited, row)?;
@@ -524,19 +556,23 @@ fn progress_by_rows<R: Runtime>(
         });
     }
 
-    // The update is not accepted. A rejection is not stored, so its fate is read from the leader's memory.
-    match awaited.update.as_ref().and_then(|update| update.fate()) {
+    // The update is not accepted. If it is still under way in a closed run, the call that closed the run decides it in
+    // a moment.
+    let is_undecided = !had_fate && (!closed || is_under_way(node, awaited));
+    if is_undecided {
+        return Ok(Progress::at(Stage::Admitted));
+    }
+
+    // A rejection is not stored, so the fate is read from the leader's memory.
+    match awaited.fate() {
         Some(Fate::Rejected(failure)) => Ok(Progress::failed(failure)),
         Some(Fate::Aborted(error)) => Err(error),
-        // The call that closed the run decides the update in a moment.
-        None if closed && is_under_way(node, awaited) => Ok(Progress::at(Stage::Admitted)),
-        None if closed => Err(speculative_tasks::aborted_by_close(
+        None => Err(speculative_tasks::aborted_by_close(
             node,
             &awaited.entity,
             awaited.run,
             record.as_ref(),
         )?),
-        None => Ok(Progress::at(Stage::Admitted)),
     }
 }
 

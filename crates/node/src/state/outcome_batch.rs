@@ -4,7 +4,7 @@
 //! outcomes are then in one batch, and its callers wake together. If each read and split the whole batch, the work would
 //! grow with the square of their number.
 //!
-//! A node keeps one batch, which the limit of a transaction bounds. A stored batch never changes.
+//! A node keeps one batch, which the limit of a transaction bounds. A stored batch never changes while its run exists.
 
 use std::sync::{Arc, Mutex};
 
@@ -61,7 +61,8 @@ impl LastOutcomeBatch {
         Ok(batch)
     }
 
-    /// Forgets the batch. Call it when a leadership ends, since the replica's rows may be replaced afterwards.
+    /// Forgets the batch. Call it when rows may be replaced: when a leadership ends, and when a run is deleted, since
+    /// an import can bring its id back.
     pub(crate) fn clear(&self) {
         let mut slot = lock(&self.slot);
         slot.batch = None;
