@@ -135,6 +135,7 @@ impl LockedGroup<'_> {
             }
             Effect::RunChanged(entity, run) => self.run_changed(entity, run),
             Effect::RunDeleted(entity, run) => {
+                node.updates.outcomes.clear();
                 node.close_watchers.wake(entity.clone(), run);
                 self.run_changed(entity, run);
             }
