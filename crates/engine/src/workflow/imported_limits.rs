@@ -1,10 +1,15 @@
 //! The limits that an open run must meet when an import or a migration brings it in: those that it would have met here.
 //!
-//! The copy of a closed run is exempt. It does no more work, and a migration would have to leave it behind.
+//! The copy of a closed run only has to meet the limits of a request, which bound the memory for decoding it. It does no more
+//! work, and a migration would have to leave it behind.
 
+use bytes::Bytes;
+use mainstay_api::log::RunCopy;
 use mainstay_api::temporal::common::v1::callback::Variant;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::workflow::v1::PendingActivityInfo;
+use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
+use mainstay_api::wire::{self, NamedMessage, RequestError};
 use mainstay_base::{features, limits};
 use prost::Message;
 
@@ -61,6 +66,33 @@ impl Limit {
         } else {
             Err(format!("{text} ({key})"))
         }
+    }
+}
+
+/// Holds the description and each event of a copy to the limits of a request. They travel as bytes, so the check of the
+/// request that brings them does not look inside.
+pub(super) fn check_encoding(tx: &Transaction<'_>, copy: &RunCopy) -> Result<(), Error> {
+    if !tx.has(features::LIMITS_ON_EVERY_WAY_IN) {
+        return Ok(());
+    }
+
+    if let Some(violation) = violation_of::<DescribeWorkflowExecutionResponse>(&copy.description) {
+        return Err(Error::invalid(format!("the description: {violation}")));
+    }
+
+    for (index, event) in copy.events.iter().enumerate() {
+        if let Some(violation) = violation_of::<HistoryEvent>(event) {
+            return Err(Error::invalid(format!("event {}: {violation}", index + 1)));
+        }
+    }
+    Ok(())
+}
+
+/// The limit of a request that an encoded message exceeds. A malformed one is refused later, when it is read.
+fn violation_of<M: NamedMessage>(encoded: &Bytes) -> Option<wire::Violation> {
+    match wire::decode_limited::<M>(encoded.clone()) {
+        Err(RequestError::Limit(violation)) => Some(violation),
+        Ok(_) | Err(RequestError::Malformed(_)) => None,
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_api::log::{self, command::Op};
 use mainstay_api::record::{RunDetails, RunRecord};
-use mainstay_api::temporal::common::v1::WorkflowType;
+use mainstay_api::temporal::common::v1::{Payload, Payloads, WorkflowType};
 use mainstay_api::temporal::enums::v1::{
     EventType, FastForwardPollingResult, WorkflowExecutionStatus,
 };
@@ -18,9 +18,13 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::RunId;
-use mainstay_base::limits::{HISTORY_COUNT_CEILING, IMPORT_SIZE_MAX};
-use mainstay_engine::{Row, Table, check_past, details_row, fast_forward};
+use mainstay_base::limits::{
+    HISTORY_COUNT_CEILING, IMPORT_SIZE_MAX, REPEATED_MAX, STRING_SIZE_MAX,
+};
+use mainstay_base::{Limits, RunId, Timestamp, features};
+use mainstay_engine::{
+    Row, Table, check_copy_under, check_past, describe, details_row, fast_forward,
+};
 use prost::Message;
 
 use crate::support::machine::Machine;
@@ -28,6 +32,10 @@ use crate::support::store::MemStore;
 
 /// Started, task scheduled, signalled.
 fn history() -> Vec<Bytes> {
+    signalled_run().store.events(&Machine::entity("wf"))
+}
+
+fn signalled_run() -> Machine {
     let mut machine = Machine::new();
     let request = api::StartWorkflowExecutionRequest {
         workflow_id: "wf".into(),
@@ -54,13 +62,59 @@ fn history() -> Vec<Bytes> {
         )
         .0
         .unwrap();
-    machine.store.events(&Machine::entity("wf"))
+    machine
 }
 
 fn changed(event: &Bytes, change: impl FnOnce(&mut HistoryEvent)) -> Bytes {
     let mut event = HistoryEvent::decode(event.clone()).unwrap();
     change(&mut event);
     event.encode_to_vec().into()
+}
+
+#[test]
+fn the_events_of_a_copy_meet_the_limits_of_a_request() {
+    let machine = signalled_run();
+    let now = Timestamp::from_nanos(machine.now_ns);
+    let description = describe(&machine.store, &Machine::entity("wf"), "", &[], now);
+    let description = Bytes::from(description.unwrap().unwrap().encode_to_vec());
+
+    let check = |payload_count: usize, identity_length: usize, level: u32| {
+        let mut events = history();
+        events[2] = changed(&events[2], |event| {
+            if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) =
+                &mut event.attributes
+            {
+                let payloads = vec![Payload::default(); payload_count];
+                signal.input = Some(Payloads { payloads });
+                signal.identity = "i".repeat(identity_length);
+            }
+        });
+        let copy = log::RunCopy {
+            description: description.clone(),
+            events,
+            is_current: true,
+        };
+        check_copy_under("wf", &copy, Limits::default(), level).map_err(|error| error.to_string())
+    };
+
+    assert_eq!(
+        check(REPEATED_MAX, STRING_SIZE_MAX, features::NEWEST),
+        Ok(())
+    );
+    let earlier_level = features::LIMITS_ON_EVERY_WAY_IN - 1;
+    assert_eq!(
+        check(REPEATED_MAX + 1, STRING_SIZE_MAX + 1, earlier_level),
+        Ok(())
+    );
+
+    let too_many = check(REPEATED_MAX + 1, 0, features::NEWEST).unwrap_err();
+    assert!(too_many.contains("event 3: "), "{too_many}");
+    assert!(
+        too_many.contains("payloads has more than 10000 elements"),
+        "{too_many}"
+    );
+    let too_long = check(0, STRING_SIZE_MAX + 1, features::NEWEST).unwrap_err();
+    assert!(too_long.contains("identity has 262145 bytes"), "{too_long}");
 }
 
 #[test]

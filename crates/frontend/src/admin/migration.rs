@@ -10,6 +10,7 @@ use mainstay_api::record::migration_record::Phase;
 use mainstay_api::record::{MigrationRecord, NamespaceRecord, ScheduledBy};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse;
+use mainstay_api::wire;
 use mainstay_base::limits::{GRPC_MESSAGE_SIZE_MAX, MIGRATION_SIZE_MAX};
 use mainstay_base::{EntityKind, RunId, features};
 use mainstay_engine::Error;
@@ -143,12 +144,14 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         match &mut copy.change {
             Some(Change::Run(run)) => {
                 validate::workflow_id(&entity, blobs.existing_id_length())?;
+                // This comes first, since it bounds the memory that decoding an event takes.
+                mainstay_engine::check_copy_under(&entity, run, blobs.limits, blobs.level)?;
+                search_attributes::of_history(&run.events, blobs)?;
+
                 if let Some(first) = run.events.first_mut() {
                     adapt_start(first, &namespace);
                 }
                 self.mark_untrusted_tokens(caller, &mut run.events);
-                mainstay_engine::check_copy_under(&entity, run, blobs.limits, blobs.level)?;
-                search_attributes::of_history(&run.events, self.0.blobs(&namespace))?;
             }
             Some(Change::RemovedRunId(id)) => {
                 validate::workflow_id(&entity, blobs.existing_id_length())?;
@@ -193,8 +196,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             "bytes",
             GRPC_MESSAGE_SIZE_MAX,
         )?;
-        let mut schedule_description =
-            DescribeScheduleResponse::decode(copy.description.clone())
+        let mut schedule_description: DescribeScheduleResponse =
+            wire::decode_limited(copy.description.clone())
                 .map_err(|error| invalid(format!("the description cannot be read: {error}")))?;
 
         let level = self.0.service.feature_level();

@@ -106,6 +106,7 @@ pub(super) fn read(tx: &Transaction<'_>, copy: &RunCopy) -> ApplyResult<CheckedC
         size <= IMPORT_SIZE_MAX,
         &format!("a run must have at most {IMPORT_SIZE_MAX} bytes, got {size}"),
     )?;
+    imported_limits::check_encoding(tx, copy)?;
 
     let description = Description::decode(copy.description.clone())
         .map_err(|error| Error::invalid(format!("the description cannot be read: {error}")))?;
