@@ -19,7 +19,7 @@ mod import;
 pub(crate) mod list_filters;
 mod nexus;
 mod rules;
-mod run_limits;
+pub(crate) mod run_limits;
 mod schedule;
 mod settings;
 mod successors;

@@ -23,7 +23,7 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
     }
 
     let limits = draw_limits();
-    configure(episode, limits);
+    configure(episode.namespace(), limits);
     check_names(&episode.part(0), limits).await?;
     check_memos(&episode.part(1), limits).await?;
     check_pending(&episode.part(2), limits).await?;
@@ -31,6 +31,22 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
     check_updates(&episode.part(4), limits).await?;
     check_history(&episode.part(5), limits).await?;
     check_lowering(&episode.part(6), limits).await
+}
+
+/// Gives a namespace limits that random calls reach now and then. Returns them, unless the feature level has no such settings.
+pub(crate) fn impose_small_limits(namespace: &str) -> Option<RunLimits> {
+    if !has(features::CONFIGURED_RUN_LIMITS) {
+        return None;
+    }
+
+    let run = RunLimits {
+        memo_size: pick(&[20, 60, 5_000]),
+        history_count: pick(&[12, 30, 80]),
+        updates_in_flight: draw(1..4) as u32,
+        ..draw_limits()
+    };
+    configure(namespace, run);
+    Some(run)
 }
 
 fn draw_limits() -> RunLimits {
@@ -49,12 +65,12 @@ fn draw_limits() -> RunLimits {
     }
 }
 
-fn configure(episode: &Episode<'_>, run: RunLimits) {
+fn configure(namespace: &str, run: RunLimits) {
     let limits = Limits {
         run,
         ..Limits::default()
     };
-    set_limits(episode.namespace(), limits);
+    set_limits(namespace, limits);
 }
 
 /// A name of so many bytes, and fewer characters, that no other episode has.
@@ -312,7 +328,7 @@ async fn check_history(episode: &Episode<'_>, limits: RunLimits) -> Option<()> {
 
 /// A run gets above the limits while they are higher. Then it goes on, but cannot be imported.
 async fn check_lowering(episode: &Episode<'_>, limits: RunLimits) -> Option<()> {
-    configure(episode, RunLimits::CEILINGS);
+    configure(episode.namespace(), RunLimits::CEILINGS);
     let id = name(episode, RunLimits::CEILINGS.id_length);
     let large_memo = memo(limits.memo_size + 1);
     let start = json!({"workflow_id": id, "workflow_type": {"name": id}, "memo": large_memo});
@@ -325,7 +341,7 @@ async fn check_lowering(episode: &Episode<'_>, limits: RunLimits) -> Option<()> 
     // With ids as long as before, only the other limits can refuse the import.
     let id_length = RunLimits::CEILINGS.id_length;
     configure(
-        episode,
+        episode.namespace(),
         RunLimits {
             id_length,
             ..limits
@@ -337,7 +353,7 @@ async fn check_lowering(episode: &Episode<'_>, limits: RunLimits) -> Option<()> 
         .expect_refusal("ImportWorkflow", import, Code::InvalidArgument)
         .await?;
 
-    configure(episode, limits);
+    configure(episode.namespace(), limits);
     let signal = signal_request(&id, "goes on");
     episode.call(SIGNAL, signal).await?;
     let cancel_timer = command("cancel_timer", json!({"timer_id": id}));

@@ -31,6 +31,7 @@ mod remembered;
 pub(crate) mod repairs;
 pub mod replicas_agree;
 pub mod restore_points;
+pub(crate) mod run_limits;
 mod runs;
 pub mod schedules;
 pub(crate) mod server_time;

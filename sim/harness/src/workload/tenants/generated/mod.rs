@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Prng;
 use mainstay_base::sync::lock;
+use mainstay_base::{Prng, RunLimits};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use prost::Message;
@@ -27,7 +27,8 @@ use tonic::Code;
 use crate::client::namespace::{Namespace, pick, retry, succeed};
 use crate::client::{decode, passing};
 use crate::descriptors::METHODS;
-use crate::oracle::event_grammar;
+use crate::models::run_limits::impose_small_limits;
+use crate::oracle::{event_grammar, run_limits};
 use crate::violation::{Invariant, ensure, violated};
 use crate::worker::progress::Progress;
 use crate::worker::updates::Answers;
@@ -172,6 +173,9 @@ pub struct Generated {
     /// Whether its namespace has [`small_limits`].
     #[serde(default)]
     pub has_small_limits: bool,
+    /// Whether it draws small limits for its runs.
+    #[serde(default)]
+    pub limits_its_runs: bool,
 }
 
 struct Caller<'a> {
@@ -190,6 +194,7 @@ impl Generated {
         let (extreme_percent, cancels) =
             ([0, 0, 3, 15][prng.below(4) as usize], prng.below(2) == 0);
         let is_varied = prng.below(2) == 0;
+        let limits_its_runs = prng.below(2) == 0;
         Self {
             lasts,
             topic,
@@ -198,6 +203,7 @@ impl Generated {
             extreme_percent,
             cancels,
             is_varied,
+            limits_its_runs,
             ..Self::default()
         }
     }
@@ -215,6 +221,12 @@ impl Generated {
     }
 
     pub(super) async fn work(&self, namespace: &Namespace) {
+        let drawn_limits = if self.limits_its_runs {
+            impose_small_limits(NAMESPACE)
+        } else {
+            None
+        };
+
         namespace
             .add_search_attributes(&texts::ATTRIBUTES.map(|(name, kind, ..)| (name, kind)))
             .await;
@@ -260,7 +272,7 @@ impl Generated {
         });
         let workers = WORKERS.map(|(poll, answers)| caller().serve(poll, answers));
         select(join_all(callers), join_all(workers)).await;
-        check_histories(namespace).await;
+        check_histories(namespace, drawn_limits).await;
     }
 
     /// Each as often as its weight.
@@ -426,7 +438,7 @@ impl Caller<'_> {
     }
 }
 
-async fn check_histories(namespace: &Namespace) {
+async fn check_histories(namespace: &Namespace, drawn_limits: Option<RunLimits>) {
     let closed = namespace.list_request(
         "ExecutionStatus != 'Running' AND ExecutionStatus != 'Paused'",
         20,
@@ -451,6 +463,15 @@ async fn check_histories(namespace: &Namespace) {
             violated(
                 Invariant::EventGrammar,
                 format!("{:?}: {offence}", run.execution),
+            );
+        }
+
+        if let Some(limits) = drawn_limits
+            && let Err(excess) = run_limits::check(&events, limits)
+        {
+            violated(
+                Invariant::LimitsAreExact,
+                format!("{:?}: {excess}", run.execution),
             );
         }
     }
