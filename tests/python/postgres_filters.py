@@ -2,8 +2,8 @@
 
     tests/venv python tests/python/postgres_filters.py ADDRESS
 
-ADDRESS is a running Temporal whose visibility store is Postgres, in a UTF-8 locale. The recorder registers namespaces of its
-own there, and writes `postgres_filters.json`.
+ADDRESS is a running Temporal whose visibility store is Postgres, in the locale C.UTF-8. Raise its `frontend.namespaceRPS.visibility`
+to 1,000 first. The recorder registers namespaces of its own there, and writes `postgres_filters.json`.
 """
 
 import json
@@ -62,7 +62,7 @@ ORDERS = Suite(
         *each("Name", "= 'orders'", "= 'ORDERS'", "= 'Orders'", "= 'eu'", "= 'my-orders'", "= 'my-orders,'", "= 'orders_eu'", "= 'west'", "= '2026'",
               "= 'orders west'", "= 'Orders west'", "!= 'orders'", "!= 'orders west'", "!= 'nothing'", "IS NULL", "IS NOT NULL", "IN ('orders')",
               "NOT IN ('orders')", "STARTS_WITH 'ord'", "> 'a'", "BETWEEN 'a' AND 'z'", "= 2026", "= true"),
-        *each("Color", "= 'red'", "= 'RED'", '= "Red"', "!= 'red'", "<> 'red'", "= ''", "!= ''", "= 'o''clock 1_%'", "IN ('red', 'Red')", "NOT IN ('red', 'Red')",
+        *each("Color", "= 'red'", "= 'RED'", '= "Red"', "!= 'red'", "<> 'red'", "= ''", "!= ''", "= 'o''clock 1_%'", "= '''red'''", "IN ('red', 'Red')", "NOT IN ('red', 'Red')",
               "STARTS_WITH 'red'", "STARTS_WITH 'R'", "STARTS_WITH ''", "STARTS_WITH 'r_d'", "STARTS_WITH '%'", "STARTS_WITH 'o''clock 1_'",
               "NOT STARTS_WITH 'red'", "> 'red'", ">= 'red'", "< 'red'", "BETWEEN 'a' AND 'red'", "NOT BETWEEN 'a' AND 'red'", "IS NULL", "IS NOT NULL",
               "= 7", "= true", "LIKE 'r%'"),
@@ -109,6 +109,7 @@ TEXT_QUERIES = [
     "one", "one,two", "three", "three,", "four", "eu", "west", "eu-west", "eu-west-1", "a_b", "a.b", "a/b", "a", "b", "007", "7", "07", "1.5", "1.50",
     "ada@example.com", "example.com", "#tag", "tag", "50%", "%", "wide", "apart", "left", "right", "below", "left\tright", "", " ", "--", "...", "?", "-",
     "it's", "o'clock", "clock", "'it''s'", "'door'", "two", "words", "two words", "'two words'", "after", "first", "second", "'", "''", "'door", "door'",
+    " 'door' ", " 'it''s' ", " 'a&b' ", " 'c|d' ", " '!e' ", " '(f)' ", " 'g<h' ", " ':smile' ", " 'host:8080' ", " 'eu-w':*", " 'door", " 'two words' ",
     "hello", '"hello"', '"big', '"big world"', "a&b", "'a&b'", "'c|d'", "'!e'", "(f)", "'(f)'", "g<h", "'g<h'",
     "leave&door", "leave&doors", "leave|doors", "leave & door", "leave | door", "!leave", "!!leave", "it&!door", "leave&!doors", "(leave|LEAVE)&(it|IT)",
     "LEAVE|leave&nothing", "(leave doors)", "(leave", "leave)", "()", "&", "leave&", "!", "door!", "leave<->it", "leave<2>at",
@@ -116,7 +117,7 @@ TEXT_QUERIES = [
     "host", "host:8080", "'host:8080'", "8080", "12", "12:30", ":smile", "':smile'", "smile", "dir\\file", "dirfile", "dir",
     "café", "cafe", "CAFÉ", "cafe\u0301", "Über", "über", "straße", "strasse", "ΟΔΟΣ", "οδος", "οδοσ", "Заказ", "заказ", "Зак:*", "订单", "订", "已发货", "已发货。",
     "📦", "ok", "ok✅", "no", "no\u00a0break", "全角", "空白", "全角\u3000空白", "w000", "w099", "w100", "x" * 300, "x" * 299,
-    "fragile", "Note", "'Note:'", "'https://example.com/a'", "https://example.com/a", "open",
+    "fragile", "Note", " 'Note:' ", " 'https://example.com/a' ", "https://example.com/a", "open",
 ]
 TEXTS = Suite(
     runs={name: {"Name": text} for name, text in TEXT_VALUES.items()} | {"missing": {}},

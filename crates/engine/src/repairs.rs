@@ -19,7 +19,7 @@ use mainstay_api::record::{
     ChildRecord, CloseChild, ReleaseChild, StartChild, entity_message::Body,
 };
 use mainstay_api::temporal::enums::v1::ParentClosePolicy as Policy;
-use mainstay_base::RunId;
+use mainstay_base::{RunId, features};
 
 use crate::messages::child::release;
 use crate::nexus::operation::LostCall;
@@ -138,8 +138,11 @@ pub(crate) fn apply(tx: &mut Transaction<'_>, command: &RepairRelation) -> Apply
     let initiated_event_id = number;
 
     let repair = match command.kind() {
-        Kind::Unspecified => return Err(Error::invalid("the kind of repair is not set").into()),
-        Kind::ListAgain => return list_again(tx, run),
+        Kind::ListAgain if tx.has(features::LISTS_IN_ANY_ATTRIBUTE) => return list_again(tx, run),
+        // A replica of an earlier release reads a kind that it does not know as unspecified.
+        Kind::Unspecified | Kind::ListAgain => {
+            return Err(Error::invalid("the kind of repair is not set").into());
+        }
         Kind::ResendStart => Repair::ResendStart {
             run,
             initiated_event_id,

@@ -55,6 +55,8 @@ impl fmt::Display for SyntaxError {
 impl TextQuery {
     /// Parses the string of a filter. Its parts between spaces are alternatives.
     pub fn parse(written: &str) -> Result<Self, SyntaxError> {
+        // Temporal strips every single quote from both ends of the string, and not only the one that ends it.
+        let written = written.trim_matches('\'');
         let parts: Vec<&str> = written.split(' ').filter(|part| !part.is_empty()).collect();
         let joined = parts.join(" | ");
 

@@ -9,6 +9,11 @@ use mainstay_api::temporal::common::v1::SearchAttributes;
 use mainstay_base::Limits;
 use prost::Message;
 
+use crate::state::search_attributes::is_set_by_server;
+
+/// More than the encoding and the types that SDKs and the server put into the metadata of a value.
+const ORDINARY_METADATA_BYTES: usize = 256;
+
 /// The limit that search attributes exceed. It is displayed in Temporal's words.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Excess {
@@ -35,6 +40,18 @@ pub enum Excess {
         /// The limit.
         max: usize,
     },
+}
+
+impl Excess {
+    /// The key of the setting that raises the limit.
+    #[must_use]
+    pub fn setting(&self) -> &'static str {
+        match self {
+            Self::Count { .. } => "frontend.searchAttributesNumberOfKeysLimit",
+            Self::ValueSize { .. } => "frontend.searchAttributesSizeOfValueLimit",
+            Self::TotalSize { .. } => "frontend.searchAttributesTotalSizeLimit",
+        }
+    }
 }
 
 impl fmt::Display for Excess {
@@ -79,7 +96,8 @@ pub fn check_count(
 /// Checks the sizes of all the attributes that a run is to have.
 ///
 /// # Errors
-/// If a value or the total is larger than its limit, and larger than in what is `held`.
+/// If a value or the total is larger than its limit, and larger than in what is `held`. A run that is above the total by
+/// its own attributes is held only to the limit of each value.
 pub fn check_sizes(
     attributes: &SearchAttributes,
     held: Option<&SearchAttributes>,
@@ -97,8 +115,35 @@ pub fn check_sizes(
 
     let max = limits.attributes_size as usize;
     let size = attributes.encoded_len();
-    if size > max.max(held.map_or(0, Message::encoded_len)) {
-        return Err(Excess::TotalSize { size, max });
+    if size <= max.max(held.map_or(0, Message::encoded_len)) {
+        return Ok(());
     }
-    Ok(())
+
+    // A run above the total would otherwise be stuck at its next `patched`, or when a counter gains a digit. It stays
+    // bounded, since a namespace has only so many attributes.
+    let is_excused = held.is_some_and(|held| {
+        size_without_servers_own(held) > max && has_ordinary_metadata(attributes, held)
+    });
+    if is_excused {
+        Ok(())
+    } else {
+        Err(Excess::TotalSize { size, max })
+    }
+}
+
+/// The total size of the attributes that a client or the workflow has set.
+fn size_without_servers_own(attributes: &SearchAttributes) -> usize {
+    let mut of_user = attributes.clone();
+    of_user
+        .indexed_fields
+        .retain(|name, _| !is_set_by_server(name));
+    of_user.encoded_len()
+}
+
+/// Whether no value has unusually large metadata, except as it is `held`. Only the total bounds metadata.
+fn has_ordinary_metadata(attributes: &SearchAttributes, held: &SearchAttributes) -> bool {
+    attributes.indexed_fields.iter().all(|(name, value)| {
+        let metadata_size = value.encoded_len() - value.data.len();
+        metadata_size <= ORDINARY_METADATA_BYTES || held.indexed_fields.get(name) == Some(value)
+    })
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::common::v1::SearchAttributes;
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
-use mainstay_base::features;
+use mainstay_base::{Limits, features};
 use mainstay_engine::Error;
 use mainstay_engine::search_attributes::{
     Excess, add_type, check_count, check_sizes, is_set_by_server, upsert,
@@ -47,46 +47,74 @@ pub(crate) fn normalise(
 }
 
 /// Checks the search attributes of a history that is imported or migrated: the number in each event, and the sizes of
-/// those that the run has at the end.
+/// those that the run has at the end, and that its children are yet to be started with.
 pub(crate) fn of_history(events: &[Bytes], blobs: Blobs) -> CallResult<()> {
     if blobs.level < features::LIMITS_ON_EVERY_WAY_IN {
         return Ok(());
     }
-    let refusal = |excess: Excess| {
+
+    check_history(events, &blobs.limits).map_err(|excess| {
         invalid(format!(
-            "the history has more than this namespace's limits of search attributes allow: {excess}"
+            "the history is above a limit of search attributes: {excess} (set by {})",
+            excess.setting()
         ))
-    };
-
-    let mut merged = SearchAttributes::default();
-    let mut set_by_server = SearchAttributes::default();
-    for mut given in events.iter().filter_map(set_by_event) {
-        // What a server adds to a start is on top of the number and the total, here too.
-        let fields = given.indexed_fields.into_iter();
-        let (of_server, of_user) = fields.partition(|(name, _)| is_set_by_server(name));
-        given.indexed_fields = of_user;
-        let of_server = SearchAttributes {
-            indexed_fields: of_server,
-        };
-
-        check_count(&given, None, &blobs.limits).map_err(refusal)?;
-        upsert(&mut merged, &given);
-        upsert(&mut set_by_server, &of_server);
-    }
-
-    check_sizes(&merged, None, &blobs.limits).map_err(refusal)?;
-    check_sizes(&set_by_server, None, &blobs.limits).map_err(refusal)
+    })
 }
 
-/// The search attributes that an event gives to its own run. One that cannot be decoded is refused by the engine.
-fn set_by_event(event: &Bytes) -> Option<SearchAttributes> {
-    match HistoryEvent::decode(event.clone()).ok()?.attributes? {
-        Attributes::WorkflowExecutionStartedEventAttributes(started) => started.search_attributes,
-        Attributes::UpsertWorkflowSearchAttributesEventAttributes(upserted) => {
-            upserted.search_attributes
+fn check_history(events: &[Bytes], limits: &Limits) -> Result<(), Excess> {
+    let mut merged = SearchAttributes::default();
+    let mut unstarted_children = BTreeMap::new();
+
+    // An event that cannot be decoded is refused by the engine.
+    let decoded = events
+        .iter()
+        .filter_map(|event| HistoryEvent::decode(event.clone()).ok());
+    for event in decoded {
+        let given = match event.attributes {
+            Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => {
+                started.search_attributes
+            }
+            Some(Attributes::UpsertWorkflowSearchAttributesEventAttributes(upserted)) => {
+                upserted.search_attributes
+            }
+            Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated)) => {
+                unstarted_children.insert(event.event_id, initiated.search_attributes);
+                None
+            }
+            Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(started)) => {
+                unstarted_children.remove(&started.initiated_event_id);
+                None
+            }
+            Some(Attributes::StartChildWorkflowExecutionFailedEventAttributes(failed)) => {
+                unstarted_children.remove(&failed.initiated_event_id);
+                None
+            }
+            _ => None,
+        };
+
+        if let Some(given) = given {
+            upsert(&mut merged, &given);
+            let [of_user, _] = by_origin(given);
+            check_count(&of_user, None, limits)?;
         }
-        _ => None,
     }
+
+    for attributes in by_origin(merged) {
+        check_sizes(&attributes, None, limits)?;
+    }
+    for attributes in unstarted_children.values().flatten() {
+        check_count(attributes, None, limits)?;
+        check_sizes(attributes, None, limits)?;
+    }
+    Ok(())
+}
+
+/// Splits attributes into those of the user and those of the server. What a server adds comes on top of the number and
+/// the total, so each part is checked by itself.
+fn by_origin(attributes: SearchAttributes) -> [SearchAttributes; 2] {
+    let fields = attributes.indexed_fields.into_iter();
+    let (of_server, of_user) = fields.partition(|(name, _)| is_set_by_server(name));
+    [of_user, of_server].map(|indexed_fields| SearchAttributes { indexed_fields })
 }
 
 /// Checks the rules for filters that a request puts into a namespace's data, if it names any. `level` is the feature level.

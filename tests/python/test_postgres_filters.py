@@ -1,0 +1,58 @@
+"""A namespace with Postgres's rules answers filters as Temporal did in `postgres_filters.json`."""
+
+import json
+from collections.abc import Iterator
+
+import grpc
+import pytest
+from postgres_filters import ANSWERS, REFUSED, SUITES, Answer, Namespace, Suite
+from support import Server
+
+RECORDED = json.loads(ANSWERS.read_text(encoding="utf-8"))
+
+# Mainstay's answers where they differ on purpose. `docs/using/list-filters.md` has a row for each group.
+DIFFERENCES: dict[str, dict[str, Answer]] = {
+    "orders": {},
+    "texts": {},
+}
+
+
+@pytest.fixture(scope="module")
+def channel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[grpc.Channel]:
+    with Server(log=tmp_path_factory.mktemp("server") / "log") as server, grpc.insecure_channel(server.address) as channel:
+        yield channel
+
+
+def answers(channel: grpc.Channel, suite: Suite, data: dict[str, str]) -> dict[str, Answer]:
+    """Mainstay's answers, without the runs that Temporal never lists."""
+    namespace = Namespace(channel, data)
+    namespace.fill(Suite({name: values for name, values in suite.runs.items() if name not in suite.unlisted}, [], suite.terminated))
+    return {query: namespace.find(query) for query in suite.filters}
+
+
+@pytest.mark.parametrize("name", SUITES)
+def test_filters_find_what_they_found_on_postgres(channel: grpc.Channel, name: str) -> None:
+    recorded = RECORDED[name]
+    found = answers(channel, SUITES[name], {"mainstay.filterRules": "postgres"})
+
+    assert found.keys() == recorded.keys(), "record the answers again"
+    assert {query: answer for query, answer in found.items() if answer != recorded[query]} == DIFFERENCES[name]
+
+
+def test_the_default_rules_differ_only_in_texts_and_keyword_lists(channel: grpc.Channel) -> None:
+    expected = RECORDED["orders"] | DIFFERENCES["orders"]
+    found = answers(channel, SUITES["orders"], {})
+
+    differing = [query for query in found if found[query] != expected[query]]
+    assert [query for query in differing if not any(name in query for name in ("Name", "Tags", "TemporalChangeVersion"))] == []
+    assert (found["Name = 'orders'"], found["Name = 'ORDERS'"], found["Tags != 'gift'"]) == ("a b c d", "a b c d", "c d e f")
+
+
+def test_a_text_that_postgres_cannot_parse_is_listed_and_found(channel: grpc.Channel) -> None:
+    texts = SUITES["texts"]
+    assert not set(texts.unlisted) & set(RECORDED["texts"]["Name IS NOT NULL"].split() + RECORDED["texts"]["Name IS NULL"].split())
+
+    namespace = Namespace(channel, {"mainstay.filterRules": "postgres"})
+    namespace.fill(Suite({name: texts.runs[name] for name in texts.unlisted}, []))
+    queries = ["Name = 'fragile'", "Name = ' ''https://example.com/a'' '", "Name = 'open'", "Name = 'https://example.com/a'"]
+    assert [namespace.find(query) for query in queries] == ["label", "url", "unclosed", REFUSED]
