@@ -1,6 +1,6 @@
 //! Backup rotation: periodic backups are directories below one folder, named by their time. The newest are kept.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -57,8 +57,8 @@ pub fn examine(folder: &Path) -> Result<(), Problem> {
 /// removed, oldest first.
 ///
 /// Only complete backups whose files have the right sizes are counted and removed, so a truncated
-/// backup never displaces a good one. The remains of a backup whose process was killed are removed
-/// as well. Everything else in the folder stays.
+/// backup never displaces a good one. The remains of a backup or a removal whose process was killed are
+/// removed as well. Everything else in the folder stays.
 ///
 /// # Errors
 /// If something cannot be read or removed.
@@ -101,7 +101,7 @@ fn remove_oldest(
                     complete.push((manifest.taken_ns, path, manifest));
                 }
             }
-            // A backup without a manifest was never finished.
+            // A backup without a manifest was never finished, or its removal was interrupted.
             Err(Problem::CutShort(_)) if is_abandoned(&path) => remove_incomplete(&path)?,
             // Leave the backups of other clusters alone, and those that cannot be read or may still be in progress.
             Ok(_) | Err(_) => {}
@@ -121,22 +121,38 @@ fn remove_oldest(
     Ok(removed)
 }
 
-/// Removes the files of a backup, and leaves any other files in its directory. The manifest goes
-/// first, so that what an interrupted removal leaves does not count as a backup.
+/// Removes the files of a backup, and leaves any other files in its directory.
 fn remove(path: &Path, manifest: &Manifest) -> Result<(), Problem> {
-    let files = manifest.groups.iter().map(|group| path.join(group.name()));
-    for file in [path.join(MANIFEST)].into_iter().chain(files) {
-        fs::remove_file(&file).map_err(Problem::at(&file))?;
+    // The backup first becomes an unfinished one. What an interrupted removal leaves then does not count as a backup,
+    // and the next rotation removes it. The sync keeps that order if the machine loses power.
+    let manifest_path = path.join(MANIFEST);
+    fs::rename(&manifest_path, path.join(NEW_MANIFEST)).map_err(Problem::at(&manifest_path))?;
+    File::open(path)
+        .and_then(|directory| directory.sync_all())
+        .map_err(Problem::at(path))?;
+
+    for group in &manifest.groups {
+        remove_file(&path.join(group.name()))?;
     }
+    remove_file(&path.join(NEW_MANIFEST))?;
     remove_if_empty(path)
+}
+
+/// Removes a file, unless another rotation has just done so.
+fn remove_file(file: &Path) -> Result<(), Problem> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Problem::at(file)(error)),
+        _ => Ok(()),
+    }
 }
 
 fn remove_if_empty(path: &Path) -> Result<(), Problem> {
     match fs::remove_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::DirectoryNotEmpty => {
-            Err(Problem::at(path)(error))
-        }
-        _ => Ok(()),
+        Ok(()) => Ok(()),
+        Err(error) => match error.kind() {
+            io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::NotFound => Ok(()),
+            _ => Err(Problem::at(path)(error)),
+        },
     }
 }
 
@@ -161,21 +177,48 @@ fn remove_incomplete(path: &Path) -> Result<(), Problem> {
     for entry in fs::read_dir(path).map_err(Problem::at(path))? {
         let entry = entry.map_err(Problem::at(path))?;
         if entry.file_name().to_str().is_some_and(is_group_file) {
-            let file = entry.path();
-            match fs::remove_file(&file) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                removed => removed.map_err(Problem::at(&file))?,
-            }
+            remove_file(&entry.path())?;
         }
     }
 
-    fs::remove_file(path.join(NEW_MANIFEST)).map_err(Problem::at(path))?;
+    remove_file(&path.join(NEW_MANIFEST))?;
     remove_if_empty(path)
 }
 
 #[cfg(test)]
 mod tests {
+    use mainstay_api::admin::{BackupGroup, BackupPoint};
+
     use super::*;
+
+    #[test]
+    fn the_next_rotation_finishes_a_removal_that_was_interrupted() {
+        let groups = (0..3).map(|group| BackupGroup { group, applied: 1 });
+        let manifest = Manifest::of(&BackupPoint {
+            groups: groups.collect(),
+            ..BackupPoint::default()
+        });
+
+        for obstacle in &manifest.groups {
+            let folder = tempfile::tempdir().expect("a directory");
+            let backup = folder.path().join(name(0));
+            fs::create_dir(&backup).expect("makes");
+            for file in [MANIFEST, "group-0", "group-1", "group-2"] {
+                fs::write(backup.join(file), "x").expect("writes");
+            }
+
+            // A directory in the place of a file stops the removal there.
+            let obstacle = backup.join(obstacle.name());
+            fs::remove_file(&obstacle).expect("removes");
+            fs::create_dir(&obstacle).expect("makes");
+            remove(&backup, &manifest).expect_err("stops");
+            assert!(matches!(Manifest::read(&backup), Err(Problem::CutShort(_))));
+
+            fs::remove_dir(&obstacle).expect("removes");
+            keep_newest(folder.path(), "any", 1).expect("rotates");
+            assert!(!backup.exists(), "{obstacle:?}");
+        }
+    }
 
     #[test]
     fn a_name_tells_the_time_and_others_are_left_alone() {
