@@ -1,5 +1,6 @@
 """A corrupt block that holds only what no list names."""
 
+import json
 import os
 import re
 from pathlib import Path
@@ -54,3 +55,22 @@ def test_check_names_deleted_schedules_that_are_damaged(tmp_path: Path) -> None:
     assert f"temporal-sys-scheduler:{name}" in named
     done(mainstay("data", "repair", data, "--yes", *(f"--drop-workflow={each}" for each in named)))
     done(mainstay("data", "check", data))
+
+
+def test_the_history_before_a_damaged_event_is_valid_json(tmp_path: Path) -> None:
+    data, texts = tmp_path / "data", [os.urandom(40_000).hex() for _ in range(6)]
+    inputs = [{"payloads": [{"data": text.encode()}]} for text in texts]
+    with Server(data_dir=data, log=tmp_path / "log") as server:
+        client = PlainClient(server)
+        client.call("StartWorkflowExecution", workflow_id="order", workflow_type={"name": "Any"}, task_queue={"name": "q"}, input=inputs[0])
+        for given in inputs[1:]:
+            client.call("SignalWorkflowExecution", workflow_execution={"workflow_id": "order"}, signal_name="note", input=given)
+        server.stop()
+    whole = json.loads(done(mainstay("data", "history", data, "order")))["events"]
+
+    # The second event is the first workflow task, so the third signal is the fifth event.
+    for text, events_before in (texts[3], 4), (texts[0], 0):
+        damage(data, text)
+        printed = mainstay("data", "history", data, "order")
+        assert printed.returncode != 0, printed.stderr
+        assert json.loads(printed.stdout) == {"events": whole[:events_before], "namespace": "default"}, printed.stderr

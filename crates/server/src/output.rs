@@ -1,6 +1,7 @@
 //! Printing for commands. The reader of a pipe may exit early, as `head` does. `println!` would then panic; these
 //! functions drop the output, and the command continues.
 
+mod history;
 mod json;
 
 use std::fmt::Display;
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::FAILED;
 use crate::global_flags::Global;
+pub use history::{HistoryPrintError, HistoryPrinter};
 pub use json::to_json;
 pub use mainstay_base::escape::{
     is_unprintable, printable, printable_json, printable_lines, printable_record,

@@ -6,7 +6,7 @@ use mainstay_backup::Problem;
 
 use crate::client::ClientError;
 use crate::commands::backup::PathError;
-use crate::output::UnknownFormat;
+use crate::output::{HistoryPrintError, UnknownFormat};
 
 /// Why an `archival` command failed.
 #[derive(Debug, thiserror::Error)]
@@ -30,9 +30,8 @@ pub enum ArchivalError {
     /// `mainstay_visibility` rejects the list filter.
     #[error("{reason}")]
     InvalidFilter { reason: String },
-    /// `mainstay_http` cannot convert an event to JSON.
-    #[error("{reason}")]
-    EventToJson { reason: String },
+    #[error(transparent)]
+    Print(#[from] HistoryPrintError),
     #[error("the output cannot be written: {0}")]
     Output(#[source] io::Error),
 }

@@ -9,7 +9,6 @@ use mainstay_api::record::VisibilityRecord;
 use mainstay_api::wire::readable_event;
 use mainstay_backup::archival::{Location, NamespaceFolder, parse_filter};
 use mainstay_base::RunId;
-use mainstay_http::Events;
 use mainstay_node::{Resources, execution_info};
 use mainstay_visibility::Query;
 
@@ -19,7 +18,7 @@ use crate::client::profile::NAMESPACE;
 use crate::commands::backup::archive::open_store;
 use crate::commands::backup::read_key;
 use crate::commands::query::{Export, rows::Writer};
-use crate::output::{print, printable_json};
+use crate::output::{HistoryPrinter, print};
 
 const PAGE_SIZE: usize = 10_000;
 
@@ -176,19 +175,11 @@ pub async fn show(flags: &Show) -> Result<(), ArchivalError> {
             continue;
         };
 
-        let not_converted = |reason| ArchivalError::EventToJson { reason };
-        let events = Events::new().map_err(not_converted)?;
-        let mut separator = "{\"events\":[\n";
+        let mut printer = HistoryPrinter::begin(print)?;
         for event in history {
-            let json = events.json(readable_event(event)).map_err(not_converted)?;
-            print(format_args!(
-                "{separator}{}",
-                printable_json(&String::from_utf8_lossy(&json))
-            ));
-            separator = ",\n";
+            printer.event(readable_event(event));
         }
-        print("\n]}\n");
-        return Ok(());
+        return Ok(printer.finish(None)?);
     }
     Err(not_found())
 }

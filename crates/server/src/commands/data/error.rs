@@ -7,7 +7,7 @@ use mainstay_storage::StorageError;
 use super::repair_file::RepairFileError;
 use crate::commands::confirmation::ConfirmationError;
 use crate::data_dir::DataDirError;
-use crate::output::{UnknownFormat, printable};
+use crate::output::{HistoryPrintError, UnknownFormat, printable};
 
 /// Why a `data` command has failed. Damage that `data check` finds is no error, but its result.
 #[derive(Debug, thiserror::Error)]
@@ -38,11 +38,8 @@ pub enum HistoryError {
     InvalidRunId { run_id: String },
     #[error("workflow {} has no run {run_id} in this directory", printable(.workflow_id))]
     NoRun { workflow_id: String, run_id: String },
-    /// The conversion of events to JSON has failed.
-    #[error("{reason}")]
-    Json { reason: String },
-    #[error("the history ends early, since an event cannot be read: {reason}")]
-    UnreadableEvent { reason: String },
+    #[error(transparent)]
+    Print(#[from] HistoryPrintError),
 }
 
 /// Why `data repair` has not repaired a directory.

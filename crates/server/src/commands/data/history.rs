@@ -5,7 +5,6 @@ use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_base::{RunId, Slot};
 use mainstay_consensus::offline;
 use mainstay_engine::{EntityKey, Table};
-use mainstay_http::Events;
 use mainstay_storage::LogStore;
 use prost::Message;
 
@@ -14,7 +13,7 @@ use super::error::HistoryError;
 use crate::client::LOCAL_NAMESPACE;
 use crate::client::profile::NAMESPACE;
 use crate::data_dir::offline::{OfflineDirectory, Rows};
-use crate::output::{print, printable_json, tell};
+use crate::output::{HistoryPrinter, print, tell};
 
 /// The run that the flags ask for, and where it is stored.
 struct RunLocation {
@@ -52,38 +51,23 @@ pub fn run(flags: &HistoryFlags) -> Result<(), HistoryError> {
         });
     }
 
-    let events = Events::new().map_err(|reason| HistoryError::Json { reason })?;
-    let mut separator = "{\"events\":[\n";
-    let mut event_error = None;
-    // All events are read, oldest first, and printed as they come. After a read error the JSON is still closed, so that
-    // what was read can be used.
+    // All events are read, oldest first, and printed as they come.
+    let mut printer = HistoryPrinter::begin(print)?;
     let read = shard.history(&entity, run, 1, i64::MAX, false, &mut |(_, batch)| {
         for event in batch.events {
-            match events.json(event) {
-                Ok(json) => print_event(separator, &json),
-                Err(reason) => event_error = Some(reason),
-            }
-            separator = ",\n";
+            printer.event(event);
         }
-        event_error.is_none()
+        !printer.has_failed()
     });
 
     // Events that arrived while a worker had a workflow task are buffered, and enter the history after its answer.
     let buffered =
         read.and_then(|()| shard.records_of::<HistoryEvent>(&entity, Table::Buffered, Some(run)));
-    separator = "\n],\"waiting\":[\n";
     for (_, event) in buffered.iter().flatten() {
-        let json = events
-            .json(event.encode_to_vec().into())
-            .map_err(|reason| HistoryError::Json { reason })?;
-        print_event(separator, &json);
-        separator = ",\n";
+        printer.waiting_event(event.encode_to_vec().into());
     }
 
-    print(format_args!(
-        "\n],\"namespace\":{}}}\n",
-        serde_json::Value::from(namespace)
-    ));
+    let printed = printer.finish(Some(&namespace));
     buffered.map_err(unreadable)?;
 
     let log_state = offline::stand(&log, group).map_err(unreadable)?;
@@ -94,17 +78,7 @@ pub fn run(flags: &HistoryFlags) -> Result<(), HistoryError> {
         );
     }
 
-    match event_error {
-        Some(reason) => Err(HistoryError::UnreadableEvent { reason }),
-        None => Ok(()),
-    }
-}
-
-fn print_event(separator: &str, json: &[u8]) {
-    print(format_args!(
-        "{separator}{}",
-        printable_json(&String::from_utf8_lossy(json))
-    ));
+    Ok(printed?)
 }
 
 /// Finds the workflow in the namespace of the flag, or else of the environment, or else in the default one.
