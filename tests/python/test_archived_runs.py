@@ -246,8 +246,8 @@ def test_a_bucket_that_fails_or_hangs_is_unavailable(bucket: Bucket, relay: Rela
     assert describe(shop, run).workflow_execution_info.history_length == 3
 
 
-def test_a_search_skips_the_days_before_the_start_in_a_run_id(folder: Path, shop: Shop) -> None:  # noqa: F811
-    """Each earlier day gets a damaged batch, so a search that reads one says so."""
+def test_a_search_begins_on_the_day_in_a_run_id_and_leaves_no_day_out(folder: Path, shop: Shop) -> None:  # noqa: F811
+    """Each earlier day gets a damaged batch, so a search that finds nothing says that it has read one."""
     shop.enable(folder)
     run = shop.close("order")
     assert shop.archived() == ["order"]
@@ -258,7 +258,8 @@ def test_a_search_skips_the_days_before_the_start_in_a_run_id(folder: Path, shop
         shutil.copy(rows, day)
 
     assert describe(shop, run).workflow_execution_info.history_length == 3
+
+    # An id may be dated by a clock that was ahead, so a run may have closed long before the time in it.
     for method in READS:
-        assert failure(shop, method, execution=run | {"run_id": run_id_of(today)}).code() == grpc.StatusCode.NOT_FOUND
-        for run_id in run_id_of(today - timedelta(days=30)), str(uuid.uuid4()):
+        for run_id in run_id_of(today + timedelta(days=30)), run_id_of(today - timedelta(days=30)), str(uuid.uuid4()):
             assert "is damaged" in failure(shop, method, execution=run | {"run_id": run_id}).details()

@@ -1,8 +1,6 @@
 """Temporal's own web server in front of a server with TLS: people see what their key or token lets them see, and change what it lets them change."""
 
 import json
-import shutil
-import subprocess
 import urllib.error
 import urllib.request
 import uuid
@@ -11,9 +9,8 @@ from collections.abc import Iterator
 import pytest
 import work
 from secured import Site, Way
-from support import building, free_port, until
+from support.web_server import web_server
 
-READY_WITHIN_S = 30.0
 # What every page asks for, and then the pages of workflows.
 PAGES = [
     "settings",
@@ -42,21 +39,8 @@ def ask(port: int, path: str, key: str, body: object = None) -> tuple[int, str]:
 
 @pytest.fixture(scope="module")
 def port(site: Site, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    if not shutil.which("go"):
-        pytest.skip("there is no Go here to build it")
-    program, port = tmp_path_factory.mktemp("web") / "webserver", free_port()
-    building.build("go", "build", "-o", program, ".", inside=work.TESTS / "webserver")
-    with subprocess.Popen([program, str(port)], env=work.surroundings(site.way()), stdin=subprocess.PIPE) as process:
-        try:
-            await_ready(port)
-            yield port
-        finally:
-            # It ends with its input.
-            process.stdin.close()
-
-
-def await_ready(port: int) -> None:
-    until(lambda: ask(port, "healthz", ""), lambda answer: answer[0] == 200, within_s=READY_WITHIN_S, ignoring=urllib.error.URLError)
+    with web_server(tmp_path_factory.mktemp("web"), work.surroundings(site.way())) as port:
+        yield port
 
 
 @pytest.mark.parametrize("credentials", ["key", "token"])

@@ -1,4 +1,4 @@
-//! Finds a run by its id. Most ids begin with the time of their start, so the search begins on that day and skips earlier ones.
+//! Finds a run by its id. Most ids begin with the time of their start, so the search begins on that day.
 //!
 //! A lookup leaves an index of the batches that it had to read: four bytes for each run. The next one reads only those
 //! that the index names for its run, and those that have arrived since. A lookup that is cancelled keeps its progress.
@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use mainstay_api::record::VisibilityRecord;
-use mainstay_base::time::NANOS_PER_DAY;
 use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::try_join_all;
 use xxhash_rust::xxh3::xxh3_64;
@@ -36,17 +35,14 @@ fn start_ns(run_id: &str) -> Option<i64> {
         .checked_mul(1_000_000)
 }
 
-/// The days on which a run may have closed, the likeliest first. `days` come newest first.
+/// Orders the days by how likely it is that a run closed on them. `days` come newest first.
 fn days_to_search(mut days: Vec<String>, run_id: &str) -> Vec<String> {
     let Some(start_ns) = start_ns(run_id) else {
         return days;
     };
 
-    // Time in a shard's log never goes back, so a run closes after its start. The day before is for a migrated run,
-    // whose id is dated by another cluster's clock.
-    let earliest_day = day_of(start_ns.saturating_sub(NANOS_PER_DAY));
-    days.retain(|day| *day >= earliest_day);
-
+    // The search goes forward from the day in the id, and then backward. No day is left out, since the id of a child
+    // or of a migrated run is dated by another clock than its close, and that clock may have been far ahead.
     let start_day = day_of(start_ns);
     let since_start = days.partition_point(|day| *day >= start_day);
     days[..since_start].reverse();
