@@ -179,14 +179,20 @@ impl Machine for ShardMachine {
         }
 
         // This iterator is lazy: the effects of an entry are carried out when its reply is taken below.
-        let mut replies = applied.into_iter().map(|outcome| {
-            self.pass_failpoint(&outcome.effects);
-            self.report_discard(&outcome.effects);
-            // The updates of update-with-start calls are admitted first, so that a new run's first task carries them.
-            self.admit_started(&outcome.effects);
-            self.state.carry_out(self.group, outcome.effects, now);
-            outcome.reply
-        });
+        let commands = Vec::from_iter(entries.iter().filter(|entry| entry.data.is_some()));
+        let mut replies = applied
+            .into_iter()
+            .zip(commands)
+            .map(|(mut outcome, entry)| {
+                self.state
+                    .drop_notes_of_successor(self.group, entry.term, &mut outcome.effects);
+                self.pass_failpoint(&outcome.effects);
+                self.report_discard(&outcome.effects);
+                // The updates of update-with-start calls are admitted first, so that a new run's first task carries them.
+                self.admit_started(&outcome.effects);
+                self.state.carry_out(self.group, outcome.effects, now);
+                outcome.reply
+            });
         let answers = entries[..count]
             .iter()
             .map(|entry| entry.data.as_ref().and_then(|_| replies.next()))

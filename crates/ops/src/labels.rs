@@ -15,10 +15,10 @@ use crate::metric::Origin;
 /// How the values of labels are written in the metrics that have Temporal's names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LabelStyle {
-    /// Names are written as they are, and the requests of the role `history` have the namespace `all`.
+    /// Names are written as they are, and the inner work of shards is not told apart by namespace.
     #[default]
     Mainstay,
-    /// As tally, Temporal's default exporter, writes them: see [`sanitized`].
+    /// As tally, Temporal's default exporter, writes them: with underscores, and with its bounds of buckets.
     Temporal,
 }
 
@@ -29,6 +29,21 @@ type Merge = fn(f64, f64) -> f64;
 const MERGED_GAUGES: [(&str, Merge); 2] = [
     ("approximate_backlog_count", |sum, count| sum + count),
     ("approximate_backlog_age_seconds", f64::max),
+];
+
+/// The metrics that have the label `namespace` only in Temporal's style. In the other, a scraper's own label of that
+/// name, such as the Kubernetes namespace, is theirs, and queries select by it.
+const WITHOUT_NAMESPACE: [&str; 10] = [
+    "persistence_requests",
+    "persistence_latency",
+    "persistence_errors",
+    "persistence_error_with_type",
+    "task_requests",
+    "task_errors",
+    "task_attempt",
+    "task_latency",
+    "task_latency_processing",
+    "task_latency_queue",
 ];
 
 /// A recorder that rewrites labels, and leaves all else to the exporter.
@@ -60,6 +75,10 @@ impl<R> Styled<R> {
                     "namespace" => "all".to_owned(),
                     _ => label.value().to_owned(),
                 })
+            }
+            LabelStyle::Mainstay if WITHOUT_NAMESPACE.contains(&key.name()) => {
+                let others = key.labels().filter(|label| label.key() != "namespace");
+                Key::from_parts(key.name().to_owned(), Vec::from_iter(others.cloned()))
             }
             _ => key.clone(),
         }
@@ -227,6 +246,26 @@ mod tests {
             ]
         );
         assert_eq!(samples(LabelStyle::Mainstay, record).len(), 10);
+    }
+
+    #[test]
+    fn the_work_of_shards_has_its_namespace_only_in_temporals_style() {
+        let record = || {
+            for namespace in ["a", "b"] {
+                let labels = [("service_name", "history"), ("namespace", namespace)];
+                counter!("service_requests", &labels).increment(1);
+                counter!("task_errors", &labels).increment(1);
+            }
+        };
+
+        assert_eq!(
+            samples(LabelStyle::Mainstay, record),
+            [
+                r#"service_requests{service_name="history",namespace="all"} 2"#,
+                r#"task_errors{service_name="history"} 2"#,
+            ]
+        );
+        assert_eq!(samples(LabelStyle::Temporal, record).len(), 4);
     }
 
     #[test]

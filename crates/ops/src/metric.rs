@@ -58,9 +58,9 @@ pub enum Origin {
     Process,
 }
 
-const SECONDS_BUCKETS: [f64; 21] = [
+const SECONDS_BUCKETS: [f64; 19] = [
     0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
-    5.0, 10.0, 25.0, 60.0, 300.0, 500.0, 1_000.0,
+    5.0, 10.0, 25.0, 60.0, 300.0,
 ];
 const SIZE_BUCKETS: [f64; 11] = [
     256.0,
@@ -79,6 +79,33 @@ const COUNT_BUCKETS: [f64; 13] = [
     1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1_000.0, 5_000.0, 10_000.0, 50_000.0,
 ];
 
+// The default buckets of Temporal's server. An alert that selects a bucket by `le` needs exactly these.
+const TEMPORAL_SECONDS_BUCKETS: [f64; 19] = [
+    0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0,
+    200.0, 500.0, 1_000.0,
+];
+const TEMPORAL_SIZE_BUCKETS: [f64; 15] = [
+    1_024.0,
+    2_048.0,
+    4_096.0,
+    8_192.0,
+    16_384.0,
+    32_768.0,
+    65_536.0,
+    131_072.0,
+    262_144.0,
+    524_288.0,
+    1_048_576.0,
+    2_097_152.0,
+    4_194_304.0,
+    8_388_608.0,
+    16_777_216.0,
+];
+const TEMPORAL_COUNT_BUCKETS: [f64; 16] = [
+    1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1_000.0, 2_000.0, 5_000.0, 10_000.0,
+    20_000.0, 50_000.0, 100_000.0,
+];
+
 impl Kind {
     /// The upper bounds of a histogram's buckets.
     pub(crate) fn buckets(self) -> Option<&'static [f64]> {
@@ -87,6 +114,16 @@ impl Kind {
             Self::Seconds => Some(&SECONDS_BUCKETS),
             Self::Sizes => Some(&SIZE_BUCKETS),
             Self::Counts => Some(&COUNT_BUCKETS),
+        }
+    }
+
+    /// The upper bounds that Temporal gives the buckets of such a histogram.
+    pub(crate) fn temporal_buckets(self) -> Option<&'static [f64]> {
+        match self {
+            Self::Counter | Self::Gauge => None,
+            Self::Seconds => Some(&TEMPORAL_SECONDS_BUCKETS),
+            Self::Sizes => Some(&TEMPORAL_SIZE_BUCKETS),
+            Self::Counts => Some(&TEMPORAL_COUNT_BUCKETS),
         }
     }
 

@@ -24,8 +24,8 @@ times are in seconds. One node plays the roles `frontend`, `history` and `matchi
 distinguishes. Mainstay's own metrics start with `mainstay_` and follow Prometheus naming conventions.
 
 What a shard's leader counts (the ends of workflows, activities and workflow tasks, state transitions, timeouts, schedule
-actions) is counted on one node only, so sum it over the cluster. No event is counted twice. One that is committed just
-as its leader fails may not be counted, and runs that a [migration](migrating.md) copies are not counted as closed.
+actions) is counted on one node only, so sum it over the cluster. No end is counted twice. One that is committed just
+as its leader changes may not be counted, and runs that a [migration](migrating.md) copies are not counted as closed.
 
 ## Keep the alerts and dashboards of Temporal
 
@@ -35,6 +35,8 @@ Start every node with `--metrics-labels temporal`. It changes only the metrics t
 |---|---|---|
 | label values | as they are: `night-jobs` | as tally, Temporal's default exporter, writes them. Each character other than an ASCII letter or digit becomes `_`: `night_jobs` |
 | `namespace` of `service_*` in the role `history` | `all` | the namespace |
+| `namespace` of `persistence_*`, `task_requests`, `task_errors`, `task_attempt` and `task_latency*` | no such label | the namespace; `all` for reads, and for writes of a whole shard |
+| buckets of times, `le` | 0.1 ms to 300 s, mostly in steps of 1, 2.5 and 5 | Temporal's defaults: 1 ms to 1,000 s, in steps of 1, 2 and 5. Sizes and counts have its buckets too |
 | `service_name` of `restarts` | `server` | `frontend`, `history`, `matching` and `worker` |
 
 Names that are then spelled alike share one series: their counts add up, and the age of their backlog is the greatest.
@@ -51,9 +53,7 @@ one that adds it to other terms. These queries find less than on Temporal, too:
 | `service_requests` of `RecordWorkflowTaskStarted` or `RecordActivityTaskStarted` | too few: a task for a waiting poll often starts in the write that creates it | `task_schedule_to_start_latency_count` |
 | `task_*` of `Visibility…`, `TransferActiveTaskActivity` or `TransferActiveTaskWorkflowTask` | nothing: that work needs no background task | `visibility_persistence_*`, `task_dispatch_latency` |
 | `task_latency_queue` of `Transfer…` | no samples: a message has no due time | `task_latency` |
-| `persistence_*` or `task_*` by `namespace` | reads, and writes for a whole shard, under `all` | |
 | a label that the tables below do not list, such as `worker_build_id`, `versioning_behavior` or `resource_exhausted_scope` | nothing | |
-| one bucket by `le` | that bucket only if it is one of ours: from 0.1 ms to 1,000 s, mostly in steps of 1, 2.5 and 5 | `histogram_quantile` |
 
 If your scrape configuration adds its own `namespace` label, keep the server's as `temporal_namespace`, which Temporal's
 dashboards group by:
@@ -85,12 +85,13 @@ Label values are capped to keep scrapes small. Histograms have a lower cap, beca
 | label | values with their own series | of those, with their own histograms |
 |---|---|---|
 | namespace | the first 100 | the first 20 |
-| workflow type with its task queue, in `workflow_*` | the first 200 | the first 50 |
-| activity type with its workflow type and task queue, in `activity_*` | the first 300 | the first 25 |
+| workflow type | the first 200 | the first 50 |
+| activity type with its workflow type | the first 300 | the first 25 |
 | task queue | the first 200 | the first 20; 60 in `task_schedule_to_start_latency`, where each kind of task counts |
 
 Later values are reported as `__other__`, sticky task queues as `__sticky__`, and nonexistent namespaces as `_unknown_`.
-In `workflow_*` and `activity_*`, only `taskqueue` becomes `__other__` at first, and as many types again keep their names.
+In `workflow_*` and `activity_*`, the bounds of the types also hold for pairs of a type and a task queue. Beyond them only
+`taskqueue` becomes `__other__`, so a task queue for each worker takes no type's name.
 
 ## When a metric appears
 

@@ -4,7 +4,7 @@ use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 use crate::labels::{LabelStyle, Styled};
-use crate::registry::{Kind, METRICS, Metric};
+use crate::registry::{Kind, METRICS, Metric, Origin};
 
 /// A handle of the process's recorder.
 #[derive(Clone)]
@@ -20,7 +20,7 @@ pub struct Recorder {
 /// # Errors
 /// If a global recorder is already installed.
 pub fn install(style: LabelStyle, is_unprintable: fn(char) -> bool) -> Result<Recorder, String> {
-    let recorder = builder()
+    let recorder = builder(style)
         .map_err(|error| error.to_string())?
         .build_recorder();
     let handle = recorder.handle();
@@ -38,10 +38,14 @@ pub fn install(style: LabelStyle, is_unprintable: fn(char) -> bool) -> Result<Re
 }
 
 /// A builder with the buckets of every histogram in the registry.
-fn builder() -> Result<PrometheusBuilder, BuildError> {
+fn builder(style: LabelStyle) -> Result<PrometheusBuilder, BuildError> {
     let mut builder = PrometheusBuilder::new();
     for metric in METRICS {
-        if let Some(buckets) = metric.kind.buckets() {
+        let buckets = match (style, metric.origin()) {
+            (LabelStyle::Temporal, Origin::Temporal) => metric.kind.temporal_buckets(),
+            _ => metric.kind.buckets(),
+        };
+        if let Some(buckets) = buckets {
             builder =
                 builder.set_buckets_for_metric(Matcher::Full(metric.name.to_owned()), buckets)?;
         }

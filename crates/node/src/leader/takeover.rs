@@ -4,6 +4,8 @@
 //! change its cache, and `leader::loader` adds what the rows had before. When the leadership ends, the calls that wait
 //! here go to the next leader (`routing::leader_calls`).
 
+use std::sync::atomic::Ordering;
+
 use mainstay_consensus::Leadership;
 use mainstay_runtime::{Runtime, Select2, select2};
 use mainstay_storage::StorageError;
@@ -77,6 +79,9 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
             step_down(&node, group, current.term);
         }
 
+        if current.leading {
+            state.led_term.store(current.term, Ordering::Release);
+        }
         if current.leading
             && !state.leads()
             && let Err(error) = take_over(&node, group)

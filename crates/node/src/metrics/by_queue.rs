@@ -1,9 +1,9 @@
 //! Handles by namespace, types and task queue.
 //!
 //! Some applications make up a task queue for each worker or each job. Those must not take the room of the types, by
-//! which alerts select. So the task queue is the first label to become [`OTHER`], and the others follow only later.
+//! which alerts select. So types and task queues have separate bounds, and a type that has its name keeps it in any queue.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use mainstay_engine::note::Subject;
 
@@ -14,7 +14,9 @@ use crate::namespace_registry::Registry;
 /// A bounded cache of handles for each [`Subject`].
 pub(super) struct ByQueue<V> {
     with_queue: HandleCache<Subject, V>,
-    without_queue: HandleCache<Subject, V>,
+    /// The types that have their names, each with the handles for its queues that have no place in `with_queue`.
+    types: HandleCache<Subject, OnceLock<Arc<V>>>,
+    other_types: OnceLock<Arc<V>>,
 }
 
 /// The values of a subject's labels.
@@ -26,11 +28,12 @@ pub(super) struct SubjectLabels {
 }
 
 impl<V> ByQueue<V> {
-    /// A cache in which so many subjects have all their labels, and as many more have all but the task queue.
+    /// A cache in which so many types have their names, and so many pairs of a type and a task queue have both.
     pub(super) fn new(capacity: usize) -> Self {
         Self {
             with_queue: HandleCache::new(capacity),
-            without_queue: HandleCache::new(capacity),
+            types: HandleCache::new(capacity),
+            other_types: OnceLock::new(),
         }
     }
 
@@ -41,16 +44,26 @@ impl<V> ByQueue<V> {
         subject: &Subject,
         make: impl Fn(SubjectLabels) -> V,
     ) -> Arc<V> {
-        let make_for = |subject: Option<&Subject>| make(SubjectLabels::of(registry, subject));
-        if let Some(own) = self.with_queue.own(subject, || make_for(Some(subject))) {
-            return own;
+        if let Some(cached) = self.with_queue.cached(subject) {
+            return cached;
         }
 
         let any_queue = Subject {
             task_queue: OTHER.to_owned(),
             ..subject.clone()
         };
-        self.without_queue.get(&any_queue, make_for)
+        let make_for = |subject: Option<&Subject>| make(SubjectLabels::of(registry, subject));
+
+        // All types beyond the bound share one set of handles.
+        let Some(other_queues) = self.types.own(&any_queue, OnceLock::new) else {
+            let shared = self.other_types.get_or_init(|| Arc::new(make_for(None)));
+            return Arc::clone(shared);
+        };
+
+        if let Some(own) = self.with_queue.own(subject, || make_for(Some(subject))) {
+            return own;
+        }
+        Arc::clone(other_queues.get_or_init(|| Arc::new(make_for(Some(&any_queue)))))
     }
 }
 

@@ -1,5 +1,7 @@
 //! Changes a node's memory as the effects of an applied entry ask.
 
+use std::sync::atomic::Ordering;
+
 use mainstay_api::record::task_row::Kind;
 use mainstay_api::record::{NamespaceRecord, SetAsideRecord, VisibilityRecord};
 use mainstay_api::temporal::enums::v1::ArchivalState;
@@ -23,6 +25,17 @@ impl NodeState {
         let mut uncounted: Vec<RunId> = effects.iter().filter_map(ended_run).collect();
         for effect in effects {
             locked.carry_out(effect, &mut uncounted, now);
+        }
+    }
+
+    /// Drops the notes of an entry whose term a later leader leads, because that one counts them. A deposed leader can
+    /// apply such entries before its task that follows the leadership has run.
+    pub(crate) fn drop_notes_of_successor(&self, group: u32, term: u64, effects: &mut Vec<Effect>) {
+        let is_of_successor = self
+            .group(group)
+            .is_some_and(|state| term > state.led_term.load(Ordering::Acquire));
+        if is_of_successor {
+            effects.retain(|effect| !matches!(effect, Effect::Noted(_)));
         }
     }
 }

@@ -33,6 +33,8 @@ pub(crate) struct GroupState {
     /// Whether this node acts as the group's leader.
     leads: AtomicBool,
     leadership_epoch: AtomicU64,
+    /// The last Raft term that this node has led. A single node has no successor, and leaves it at its maximum.
+    pub(crate) led_term: AtomicU64,
     /// Which slots the replica here says that the group serves.
     serving: Mutex<Arc<ServedSlots>>,
     /// Notified whenever the leadership epoch changes.
@@ -55,6 +57,7 @@ impl GroupState {
             cache: Mutex::new(LeaderCache::new(placement)),
             leads: AtomicBool::new(false),
             leadership_epoch: AtomicU64::new(0),
+            led_term: AtomicU64::new(u64::MAX),
             serving: Mutex::default(),
             leadership_changed: Notify::new(),
             invalidated: Notify::new(),

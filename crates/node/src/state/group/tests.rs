@@ -3,8 +3,8 @@
 use futures_util::FutureExt;
 use mainstay_api::record::task_row::Kind;
 use mainstay_api::record::{EntityMessage, TaskRow};
-use mainstay_base::Timestamp;
-use mainstay_engine::MessageId;
+use mainstay_base::{RunId, Timestamp};
+use mainstay_engine::{MessageId, Note};
 use mainstay_shard::{Effect, Shard};
 use mainstay_storage::MemoryState;
 
@@ -71,6 +71,22 @@ fn each_change_of_leadership_begins_an_epoch() {
 
     assert!(locked(&node).become_follower(NOW) && !state.leads());
     assert!(!locked(&node).become_follower(NOW));
+}
+
+#[test]
+fn deposed_leader_leaves_the_notes_of_later_terms_to_its_successor() {
+    let node = node();
+    let state = node.group(SHARD).expect("there is such a group");
+    state.led_term.store(4, Ordering::Release);
+
+    for (term, effects_left) in [(4, 2), (5, 1)] {
+        let ended = Note::RunEnded(RunId::from_bytes([7; 16]));
+        let mut effects = vec![Effect::TaskRemoved(task(1)), Effect::Noted(ended)];
+        node.drop_notes_of_successor(SHARD, term, &mut effects);
+
+        assert_eq!(effects.len(), effects_left);
+        assert!(matches!(effects[0], Effect::TaskRemoved(_)));
+    }
 }
 
 #[test]
