@@ -3,6 +3,8 @@
 The workers are scripted calls, so that each count is known exactly.
 """
 
+import asyncio
+import json
 import re
 import uuid
 from collections import Counter
@@ -17,6 +19,7 @@ from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 
 from cluster.nodes import Nodes
+from cluster.partial_failures.prometheus import Prometheus
 from support import Server, free_port
 from support.waiting import until
 from test_backups import done, mainstay
@@ -57,9 +60,10 @@ class Script:
 
     def __init__(self, channel: grpc.Channel):
         self._stub = WorkflowServiceStub(channel)
+        self.namespace = "default"
 
     def call(self, method: str, **fields):
-        request = getattr(api, f"{method}Request")(namespace="default", **fields)
+        request = getattr(api, f"{method}Request")(namespace=self.namespace, **fields)
         return getattr(self._stub, method)(request, timeout=30)
 
     def start(self, queue: str = QUEUE, workflow_type: str = "Nightly", **options) -> dict:
@@ -203,13 +207,15 @@ def test_each_end_is_counted_once_and_not_again_after_a_crash(tmp_path):
             fail_workflow_tasks(script)
         scrape = Scrape(port)
         check_counts(scrape, "night-jobs")
-        assert scrape.sum("persistence_requests", operation="CreateWorkflowExecution", namespace="default") == 2
-        assert scrape.sum("task_requests", operation="TimerActiveTaskActivityTimeout", namespace="default") >= 4
         assert scrape.sum("shardinfo_scheduled_queue_lag_count", task_category="timer") >= 4
 
         # These are as earlier releases have shown them.
         assert set(scrape.by("namespace", "service_requests", service_name="history")) == {"all"}
         assert scrape.by("service_name", "restarts") == {"server": 1}
+        created = {"operation": "CreateWorkflowExecution", "service_name": "history"}
+        assert scrape.series("persistence_requests", **created) == [(created, 2)]
+        assert all(set(labels) == {"operation", "service_name"} for labels, _ in scrape.series("task_requests"))
+        assert scrape.sum("service_latency_bucket", le="25") > 0
 
         server.kill()
         server.start()
@@ -240,9 +246,41 @@ def test_three_nodes_count_each_end_once(tmp_path):
             run_activities(script)
         with script_at(nodes.servers[1].address) as script:
             fail_workflow_tasks(script)
-        check_counts(Scrape(*ports), "night_jobs")
+        scrape = Scrape(*ports)
+        check_counts(scrape, "night_jobs")
+        assert scrape.sum("persistence_requests", operation="CreateWorkflowExecution", namespace="default") == 2
+        assert scrape.sum("task_requests", operation="TimerActiveTaskActivityTimeout", namespace="default") >= 4
     finally:
         nodes.kill()
+
+
+ALERTS = {
+    "WorkflowFails": 'sum by (workflowType) (increase(workflow_failed{namespace="default", taskqueue="night_jobs"}[5m])) > 0',
+    "ActivityRetries": 'sum(rate(activity_task_fail{taskqueue="night_jobs"}[5m])) > sum(rate(activity_fail{taskqueue="night_jobs"}[5m]))',
+    "ActivityFails": 'sum(rate(activity_fail[5m])) / sum(rate(activity_success[5m])) > 0.1',
+    "HeartbeatIsMissed": 'increase(activity_task_timeout{timeout_type="Heartbeat", activityType="silent"}[5m]) > 0',
+    "ActivityIsSlow": 'activity_schedule_to_close_latency_bucket{le="0.2"} < ignoring (le) activity_schedule_to_close_latency_count',
+    "WorkflowIsStuck": 'sum(rate(failed_workflow_tasks{failure="NonDeterministicError"}[5m])) > 0',
+    "TaskWaits": 'sum(approximate_backlog_count{service_name="matching", taskqueue="no_workers"}) > 0',
+}
+
+
+def test_a_real_prometheus_fires_alerts_that_were_written_for_temporal(tmp_path):
+    prometheus = Prometheus(tmp_path)
+    rules = tmp_path / "rules.yml"
+    alerts = [{"alert": name, "expr": query, "labels": {"severity": "critical"}} for name, query in ALERTS.items()]
+    rules.write_text(json.dumps({"groups": [{"name": "temporal", "rules": alerts}]}))
+
+    with measured("--metrics-labels", "temporal") as (script, port), prometheus.scraping([port], rules=rules):
+        asyncio.run(prometheus.await_scrapes())
+        assert prometheus.alerts() == set()
+
+        # A rate needs a sample from before the event, so everything happens twice. The first round lasts several scrapes.
+        for _ in range(2):
+            fail_workflow_tasks(script)
+            run_activities(script)
+        script.start("no.workers")
+        until(prometheus.has_fired, lambda fired: fired == set(ALERTS))
 
 
 def test_names_that_temporal_spells_alike_share_their_series():
@@ -274,6 +312,39 @@ def test_many_task_queues_do_not_take_the_labels_of_types():
         assert scrape.by("workflowType", "workflow_terminate", taskqueue="__other__", namespace="default") == {"Nightly": 10, "Late": 1}
         assert len(scrape.series("workflow_schedule_to_close_latency_count")) == 52
         assert scrape.by("workflowType", "workflow_schedule_to_close_latency_count") == {"Nightly": 210, "Late": 1}
+
+
+def test_the_series_of_activities_stop_growing():
+    with measured() as (script, port):
+        def end_activity(name: str, queue: str = QUEUE) -> None:
+            script.call("StartActivityExecution", activity_id=name, activity_type={"name": name}, task_queue={"name": queue},
+                        start_to_close_timeout=MINUTE, request_id=str(uuid.uuid4()))
+            script.call("RequestCancelActivityExecution", activity_id=name, request_id="cancel")
+
+        for number in range(310):
+            end_activity(f"type-{number}")
+        end_activity("type-0", "late")
+
+        scrape = Scrape(port)
+        assert len(scrape.series("activity_cancel")) == 302
+        assert scrape.by("activityType", "activity_cancel", taskqueue="__other__") == {"__other__": 10, "type-0": 1}
+        assert len(scrape.series("activity_schedule_to_close_latency_count")) == 27
+        assert scrape.sum("activity_schedule_to_close_latency_count") == 311
+
+
+def test_the_series_of_namespaces_stop_growing():
+    with measured("--metrics-labels", "temporal") as (script, port):
+        for number in range(105):
+            script.namespace = f"team-{number}"
+            script.call("RegisterNamespace", workflow_execution_retention_period=timedelta(days=1))
+            script.start()
+
+        scrape = Scrape(port)
+        created = {"operation": "CreateWorkflowExecution"}
+        assert scrape.sum("persistence_requests", **created) == 105
+        assert len(scrape.series("persistence_requests", **created)) <= 101
+        assert len(scrape.series("persistence_latency_count", **created)) <= 21
+        assert scrape.sum("persistence_requests", **created, namespace="team_0") == 1
 
 
 def test_standalone_activities_are_counted():

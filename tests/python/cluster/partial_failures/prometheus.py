@@ -1,4 +1,4 @@
-"""A real Prometheus that scrapes the nodes and evaluates the shipped alerting rules, unchanged."""
+"""A real Prometheus that scrapes the nodes and evaluates alerting rules: by default the shipped ones, unchanged."""
 
 import json
 import shutil
@@ -27,13 +27,13 @@ class Prometheus:
         self._scratch, self._address = scratch, f"127.0.0.1:{free_port()}"
 
     @contextmanager
-    def scraping(self, ports: list[int], key: str | None = None) -> Iterator["Prometheus"]:
+    def scraping(self, ports: list[int], key: str | None = None, rules: Path = RULES) -> Iterator["Prometheus"]:
         job = {"job_name": "mainstay", "static_configs": [{"targets": [f"127.0.0.1:{port}" for port in ports]}]}
         if key:
             job["authorization"] = {"credentials": key}
         settings = self._scratch / "prometheus.yml"
         # JSON is YAML.
-        settings.write_text(json.dumps({"global": {"scrape_interval": "2s", "evaluation_interval": "1s"}, "rule_files": [str(RULES)],
+        settings.write_text(json.dumps({"global": {"scrape_interval": "2s", "evaluation_interval": "1s"}, "rule_files": [str(rules)],
                                         "scrape_configs": [job]}))
         command = [self._program, f"--config.file={settings}", f"--storage.tsdb.path={self._scratch / 'prometheus'}",
                    f"--web.listen-address={self._address}"]
