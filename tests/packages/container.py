@@ -39,7 +39,8 @@ class Image:
         (manifest,) = json.loads((archive / "manifest.json").read_text())
         for layer in manifest["Layers"]:
             with tarfile.open(archive / layer) as packed:
-                packed.extractall(top, filter="tar")
+                # Any other filter would take from `/tmp` the right of all users to write there.
+                packed.extractall(top, filter="fully_trusted")
         return cls(top, json.loads((archive / manifest["Config"]).read_text())["config"])
 
     @property

@@ -215,7 +215,7 @@ def test_a_volume_keeps_workflows_and_what_an_operator_changed(run: Run, tmp_pat
     assert second.python(WORK, "127.0.0.1:7233", "end", "order") == RESULT
     assert "Completed  order  Order" in second.output("temporal", "workflow", "list")
     assert "720h0m0s" in described(second, "shop")
-    assert "namespace shop keeps its retention of 30d, and 3d is declared" in second.output("mainstay", "cluster", "status")
+    assert "namespace shop keeps its retention of 30d, and 3d is declared" in second.output("mainstay", "cluster", "check")
 
 
 def test_ports_the_default_file_and_variables_of_mainstay(run: Run, tmp_path: Path) -> None:

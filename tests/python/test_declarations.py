@@ -39,8 +39,8 @@ def state(server: Server, namespace: str) -> tuple[int, dict[str, str], dict[str
     return described.config.workflow_execution_retention_ttl.seconds // DAY_S, dict(described.namespace_info.data), types
 
 
-def status(server: Server) -> str:
-    return done(mainstay("cluster", "status", "--address", server.address))
+def checked(server: Server) -> str:
+    return mainstay("cluster", "check", "--address", server.address).stdout
 
 
 def test_a_later_start_adds_and_reports_but_changes_nothing(tmp_path: Path) -> None:
@@ -53,13 +53,14 @@ def test_a_later_start_adds_and_reports_but_changes_nothing(tmp_path: Path) -> N
     with production(tmp_path, *other, "--namespace-data", "billing:tier=1", "--search-attribute", "billing:Paid=Bool") as server:
         expected = (30, {"team": "payments", "tier": "1"}, {"Customer": "KEYWORD", "Total": "INT", "Paid": "BOOL"})
         assert state(server, "billing") == expected
-        for said in (status(server), server.log.read_text()):
+        for said in (checked(server), server.log.read_text()):
             assert "namespace billing keeps its retention of 30d, and 7d is declared" in said
             assert "keeps its value of the data key team" in said and "s3cret" not in said
             assert "keeps its search attribute Customer as Keyword, and Int is declared" in said
 
         PlainClient(server, "billing").call("UpdateNamespace", config={"workflow_execution_retention_ttl": {"seconds": 7 * DAY_S}})
-        assert "retention" not in status(server)
+        said = done(mainstay("cluster", "check", "--address", server.address))
+        assert "data key team" in said and "retention" not in said
 
     with production(tmp_path) as server:
         assert state(server, "billing") == (7, *expected[1:])
@@ -137,7 +138,7 @@ def test_a_fenced_cluster_serves_reads_and_declares_after_its_release(tmp_path: 
 
     with production(tmp_path, *BILLING) as server:
         done(mainstay("health", "--address", server.address))
-        assert "the declared namespace billing is not created or completed while the cluster is fenced" in status(server)
+        assert "the declared namespace billing is not created or completed while the cluster is fenced" in checked(server)
         with pytest.raises(grpc.RpcError, match="not created yet, since the cluster is fenced") as refusal:
             PlainClient(server, "billing").start()
         assert refusal.value.code() == grpc.StatusCode.UNAVAILABLE
@@ -163,15 +164,17 @@ def test_a_restored_cluster_declares_and_stays_held(tmp_path: Path) -> None:
 def test_three_nodes_declare_at_once_and_are_ready_only_then(tmp_path: Path) -> None:
     nodes = OneShard(3, tmp_path)
     for number, server in enumerate(nodes.servers):
-        server._command += ["-n", "billing", "--namespace-retention", f"billing:{number + 2}d", "--search-attribute", f"billing:Own{number}=Int"]
+        server._command += ["-n", "billing", "--namespace-retention", f"billing:{number + 2}d", "--search-attribute", f"billing:Own{number}=Int",
+                            "--namespace-data", "mainstay.filterRules=postgres"]
     try:
         nodes.start()
         for number, server in enumerate(nodes.servers):
             until(lambda server=server: mainstay("health", "--address", server.address).returncode == 0, what="the node is ready")
-            assert f"Own{number}" in state(server, "billing")[2]
+            _, data, attributes = state(server, "billing")
+            assert f"Own{number}" in attributes and data == {"mainstay.filterRules": "postgres"}
 
         days, _, _ = until(lambda: state(nodes.servers[0], "billing"), lambda seen: len(seen[2]) == 3)
-        assert status(nodes.servers[0]).count(f"keeps its retention of {days}d") == 2
+        assert checked(nodes.servers[0]).count(f"keeps its retention of {days}d") == 2
         describe = DescribeNamespaceRequest(namespace="billing")
         assert len({PlainClient(server).stub.DescribeNamespace(describe, timeout=60).namespace_info.id for server in nodes.servers}) == 1
     finally:

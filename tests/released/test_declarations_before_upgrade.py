@@ -21,7 +21,7 @@ def test_a_key_of_a_later_level_is_added_when_the_level_rises(tmp_path: Path, le
     with node:
         declared, registered = PlainClient(node, "declared"), PlainClient(node, "registered")
         assert dict(declared.call("DescribeNamespace").namespace_info.data) == {"team": "a"}
-        assert f"gets the data key {key} once all nodes" in done(mainstay("cluster", "status", "--address", node.address))
+        assert f"gets the data key {key} once all nodes" in mainstay("cluster", "check", "--address", node.address).stdout
         # Nothing would add the key to this one later.
         with pytest.raises(grpc.RpcError, match=f"this node declares the data key {key}"):
             registered.call("RegisterNamespace", workflow_execution_retention_period=DAY)

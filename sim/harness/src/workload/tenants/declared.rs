@@ -1,7 +1,8 @@
 //! A namespace that every node declares at every start, each with an attribute of its own and with a retention, a data
 //! value and an attribute type that contradict those of the others. An operator changes it while the nodes restart.
 //!
-//! It must exist once, have the attribute of each node that calls itself ready, and lose nothing.
+//! It must exist once, have the attribute of each node that calls itself ready, and lose nothing. Its rules for
+//! filters must wait for their feature level.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +13,16 @@ use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
 use mainstay_api::temporal::namespace::v1::{NamespaceConfig, UpdateNamespaceInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Prng;
 use mainstay_base::time::NANOS_PER_DAY;
+use mainstay_base::{Prng, features};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_visibility::FilterRules;
 
 use super::{Kind, Tenant};
 use crate::client::namespace::{Namespace, once, succeed};
 use crate::fault::recent;
+use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
 
 pub(super) const NAMESPACE: &str = "declared";
@@ -40,6 +43,8 @@ pub struct Declared {
     pub until: Duration,
     /// Whether the cluster may be fenced or lose its lease. A node is then ready without its declaration.
     pub may_be_held: bool,
+    /// Whether the cluster's feature level has the declared rules for filters. `None` if that changes in the run.
+    pub has_filter_rules: Option<bool>,
 }
 
 /// The namespace as a linearizable read shows it.
@@ -54,11 +59,12 @@ struct Observed {
 
 impl Tenant {
     /// The tenant of declarations. It begins at once, to meet the first starts of the nodes.
-    pub fn draw_declared(prng: &mut Prng, span: Duration, may_be_held: bool) -> Self {
+    pub fn draw_declared(prng: &mut Prng, span: Duration, shape: &Shape) -> Self {
         let declared = Declared {
             changes_at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
             until: span + Duration::from_secs(5),
-            may_be_held,
+            may_be_held: shape.archives,
+            has_filter_rules: (!shape.upgrades).then_some(shape.level >= features::FILTER_RULES),
         };
         Self {
             at: Duration::ZERO,
@@ -80,9 +86,11 @@ impl Tenant {
         Some(NamespaceRecord {
             name: NAMESPACE.into(),
             retention_ns: (40 + i64::from(number)) * NANOS_PER_DAY,
-            data: [DISPUTED.to_owned(), own_name(number)]
-                .map(|key| (key, number.to_string()))
-                .into(),
+            data: BTreeMap::from([
+                (DISPUTED.into(), number.to_string()),
+                (own_name(number), number.to_string()),
+                (FilterRules::KEY.into(), FilterRules::Postgres.name().into()),
+            ]),
             search_attributes: BTreeMap::from([
                 (DISPUTED.into(), disputed_type as i32),
                 (own_name(number), IndexedValueType::Bool as i32),
@@ -103,6 +111,7 @@ impl Declared {
         changes_at: Duration::from_secs(15),
         until: Duration::from_secs(20),
         may_be_held: false,
+        has_filter_rules: Some(true),
     };
 
     pub(super) async fn work(&self, namespace: &Namespace) {
@@ -127,15 +136,17 @@ impl Declared {
                 format!("a declared namespace was {last:?}, and is {next:?}")
             });
 
-            let own = own_name(node + 1);
-            let has_own = next.attributes.contains_key(&own) && next.data.contains_key(&own);
             let may_be_held =
                 self.may_be_held || recent::any_since(Duration::ZERO, |fault| fault == "fence");
-            ensure(
-                has_own || !was_ready || may_be_held,
-                Invariant::NamespacesAreKnown,
-                || format!("a node that declares {own} is ready, and the namespace is {next:?}"),
-            );
+            if was_ready && !may_be_held {
+                self.check_is_complete(&next, node + 1);
+            }
+
+            let is_early =
+                self.has_filter_rules == Some(false) && next.data.contains_key(FilterRules::KEY);
+            ensure(!is_early, Invariant::GuardsAreExact, || {
+                format!("a namespace has rules for filters before their level: {next:?}")
+            });
 
             last = next;
             if trace::now() >= until {
@@ -143,6 +154,20 @@ impl Declared {
             }
             SimRuntime::sleep(LOOK_EVERY).await;
         }
+    }
+
+    /// Checks that the namespace has what the node of this number declares, which has called itself ready.
+    fn check_is_complete(&self, observed: &Observed, number: u8) {
+        let own = own_name(number);
+        let has_own = observed.attributes.contains_key(&own) && observed.data.contains_key(&own);
+        let lacks_rules =
+            self.has_filter_rules == Some(true) && !observed.data.contains_key(FilterRules::KEY);
+
+        ensure(
+            has_own && !lacks_rules,
+            Invariant::NamespacesAreKnown,
+            || format!("a node that declares {own} is ready, and the namespace is {observed:?}"),
+        );
     }
 }
 
