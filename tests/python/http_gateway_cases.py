@@ -111,7 +111,7 @@ FORMS = [
 START = f"{NAMESPACE}/workflows/{{ID}}"
 WORKFLOW = '{"workflowType": {"name": "Started"}, "taskQueue": {"name": "q"}, VALUE}'
 SCHEDULE = '{"requestId": "{ID}", "schedule": {"action": {"startWorkflow": {"workflowId": "w", "workflowType": {"name": "T"}, ' \
-           '"taskQueue": {"name": "q"}}}, "state": {"paused": true}, VALUE}}'
+           '"taskQueue": {"name": "q"}}}, VALUE}}'
 JSON_PLAIN = '"metadata": {"encoding": "anNvbi9wbGFpbg=="}'
 
 
@@ -136,7 +136,13 @@ BODIES = [
     *starts("attempts", "VALUE", '"retry_policy": {"maximum_attempts": 20}', '"RetryPolicy": {"maximumAttempts": 20}',
             '"retryPolicy": {"maximumAttempts": 10, "maximum_attempts": 20}', '"retryPolicy": null', '"unknown": 1'),
     *starts("coefficient", '"retryPolicy": {"backoffCoefficient": VALUE}', "1.5", '"1.5"', "3", "15e-1", '"15E-1"', '"Infinity"', '"1,5"'),
-    *starts("timeout", '"workflowRunTimeout": VALUE', '"90s"', '"90.5s"', '"+90s"', '".5s"', '"90.s"', '"0s"', '"090s"', '"1.0000000001s"',
+    *starts("weight", '"priority": {"fairnessWeight": VALUE}', "0.5", '"0.5"', "2", '"5e-1"', "1e39", '""', '".5"'),
+    *starts("identity", '"identity": VALUE', r'"\u00fc\ud83d\ude00\/"', '"ü"', r'"\ud800"', "1", "null"),
+    *starts("nothing", '"retryPolicy": {"nonRetryableErrorTypes": VALUE}', '["a"]', "[]", "null", '"a"', "[null]", '["a",]'),
+    *schedules("actions", '"spec": {}, "state": {"paused": true, "limitedActions": true, "remainingActions": VALUE}', "5", '"5"', "5.0",
+               "9007199254740993", '"9007199254740993"', "1e18", '"1e18"', '"500e-2"', '"9007199254740993.0"',
+               '"9223372036854775807"', '"9223372036854775808"', '"0x5"'),
+    *starts("timeout", '"workflowRunTimeout": VALUE', '"90s"', '"90.999999999s"', '"90.5s"', '"+90s"', '".5s"', '"90.s"', '"0s"', '"090s"', '"1.0000000001s"',
             '"1m30s"', '"90"', "90", '{"seconds": 90}', '""'),
     *starts("timeout", '"requestEagerExecution": VALUE', "false", '"false"', "0"),
     *starts("input", '"input": [VALUE]', *INPUTS),

@@ -37,6 +37,7 @@ DIFFERENCES: list[tuple[str, object, str]] = [
     ("T01:29:60Z", ["2030-01-01T02:00:00Z", "2030-01-01T03:00:00Z"], LENIENT),
     ('"+20"', 20, LENIENT),
     ('10, "maximum_attempts": 20', 20, LENIENT),
+    ('Weight": ".5"', 0.5, LENIENT),
     ('"090s"', "90s", LENIENT),
     ('"1.0000000001s"', "1s", LENIENT),
     ('00.1234567891Z"', "2030-01-01T01:30:00.123456789Z", LENIENT),
@@ -136,6 +137,9 @@ PROBES: dict[str, Callable[[Accepted], object]] = {
     "id": lambda a: a.json["workflowExecutionInfo"]["execution"]["workflowId"],
     "attempts": lambda a: a.started.get("retryPolicy", {}).get("maximumAttempts", 0),
     "coefficient": lambda a: a.started["retryPolicy"]["backoffCoefficient"],
+    "weight": lambda a: a.started["priority"].get("fairnessWeight", 0),
+    "identity": lambda a: a.started.get("identity", ""),
+    "actions": lambda a: a.schedule["state"].get("remainingActions"),
     "timeout": lambda a: a.started.get("workflowRunTimeout", "0s"),
     "input": lambda a: [decoded(payload) for payload in a.started.get("input", {}).get("payloads", [])],
     "memo": lambda a: {name: decoded(payload) for name, payload in a.started.get("memo", {}).get("fields", {}).items()},
@@ -160,7 +164,7 @@ def prepared(folder: Path, program: str | None = None) -> Iterator[Gateway]:
         gateway.run = runs[0]
         gateway.call("POST", f"{NAMESPACE}/workflows/a/terminate")
         gateway.call("POST", f"{NAMESPACE}/workflows/open", json.dumps(start | {"workflowType": {"name": "Open"}}))
-        hourly = SCHEDULE.replace("VALUE", '"spec": {"interval": [{"interval": "3600s"}]}').replace("{ID}", "hourly")
+        hourly = SCHEDULE.replace("VALUE", '"state": {"paused": true}, "spec": {"interval": [{"interval": "3600s"}]}').replace("{ID}", "hourly")
         gateway.call("POST", f"{NAMESPACE}/schedules/hourly", hourly)
 
         until(lambda: gateway.call("GET", OURS).get("executions", []), lambda listed: len(listed) == len(runs))

@@ -23,10 +23,6 @@ from temporalio.api.workflowservice.v1 import WorkflowServiceStub
 from wire_calls import Deployment, Run, Wire, WireError, states, wire_to
 from wire_calls import commands as c
 
-# isort: split
-# `wire_calls` has put the conformance suite on the path.
-from conformance.scenarios.nexus_system import signal_with_start
-
 HOUR = 3_600
 DEFAULT = {"namespace": "default"}
 ATTRIBUTES = ("A", "B", "C")
@@ -314,23 +310,20 @@ def test_signals_can_be_listed_by_their_request_ids(config: Configurable, w: Wir
 
 
 def test_callbacks_of_updates(config: Configurable, w: Wire) -> None:
-    def callbacks_of_accepted_update() -> int:
-        run = w.start(fresh())
-        w.turn()
-        fields = w.update_request(run, wait="ACCEPTED")
-        fields["request"].update(request_id=fresh(), completion_callbacks=[{"nexus": {"url": outside.url}}])
-        sent = w.begin("UpdateWorkflowExecution", timeout=60, **fields)
-        task = w.poll_workflow()
-        w.complete(task, messages=[c.accept(task.messages[0])])
-        sent.result()
-        return len(w.describe(run).callbacks)
-
-    outside = w.outside()
+    outside, run = w.outside(), w.start()
+    w.turn()
+    update = w.update_request(run, wait="ACCEPTED")
+    update["request"].update(request_id=fresh(), completion_callbacks=[{"nexus": {"url": outside.url}}])
     allowed = {"callback.allowedAddresses": [{"Pattern": outside.address, "AllowInsecure": True}]}
     config.set(allowed)
-    assert callbacks_of_accepted_update() == 0
+    assert "history.enableUpdateCallbacks" in refusal(w.expect_error("UpdateWorkflowExecution", **update))
+
     config.set(allowed | {"history.enableUpdateCallbacks": True})
-    assert callbacks_of_accepted_update() == 1
+    sent = w.begin("UpdateWorkflowExecution", timeout=60, **update)
+    task = w.poll_workflow()
+    w.complete(task, messages=[c.accept(task.messages[0])])
+    sent.result()
+    assert len(w.describe(run).callbacks) == 1
 
 
 def test_callbacks_of_standalone_activities(config: Configurable, w: Wire) -> None:
@@ -348,12 +341,19 @@ def test_callbacks_of_standalone_activities(config: Configurable, w: Wire) -> No
 
 
 def test_workflows_can_signal_with_start(config: Configurable, w: Wire) -> None:
+    service = "temporal.api.workflowservice.v1"
+    request = c.message(f"{service}.SignalWithStartWorkflowExecutionRequest",
+                        {"workflow_id": w.id("other"), "workflow_type": "T", "task_queue": w.id("other"), "signal_name": "s"})
+    payload = c.message("temporal.api.common.v1.Payload", {"data": request.SerializeToString()})
+    payload.metadata.update(encoding=b"binary/protobuf", messageType=request.DESCRIPTOR.full_name.encode())
+    command = w.operation(payload, operation="SignalWithStartWorkflowExecution", endpoint="__temporal_system", service=f"{service}.WorkflowService")
+
     w.start("refused", task_queue=w.id("refused"))
-    assert refusal(w.complete(w.poll_workflow(w.id("refused")), signal_with_start(w), may_fail=True))
+    assert refusal(w.complete(w.poll_workflow(w.id("refused")), command, may_fail=True))
 
     config.set({"history.enableSignalWithStartFromWorkflow": True})
     run = w.start()
-    w.turn(signal_with_start(w))
+    w.turn(command)
     assert w.await_event(run, "NEXUS_OPERATION_COMPLETED")
 
 

@@ -226,11 +226,18 @@ impl Route {
 }
 
 /// A path without empty segments and `.`, as a base URL with a slash at its end leaves them.
+///
+/// A slash at the path's own end stays. Without it, `workflows/a/` with a missing action would start the workflow.
 pub(crate) fn cleaned(path: &str) -> String {
     let segments = path
         .split('/')
         .filter(|segment| !matches!(*segment, "" | "."));
-    segments.flat_map(|segment| ["/", segment]).collect()
+    let mut cleaned: String = segments.flat_map(|segment| ["/", segment]).collect();
+
+    if path.ends_with('/') {
+        cleaned.push('/');
+    }
+    cleaned
 }
 
 /// Percent-decodes one segment of a path. An escaped slash is part of the text.

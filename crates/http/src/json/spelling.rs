@@ -24,14 +24,31 @@ pub(crate) fn canonical(kind: &Kind, text: &str) -> Value {
             _ => None,
         },
         // All other kinds are integers, which may be written as `"1e3"` or `"5.0"`.
-        _ if text.contains(['.', 'e', 'E']) => text
-            .parse::<Number>()
-            .ok()
-            .and_then(|number| whole_number(number.as_f64()?)),
+        _ if text.contains(['.', 'e', 'E']) => {
+            integer(text).map(|number| number.to_string().into())
+        }
         _ => None,
     };
 
     respelled.unwrap_or_else(|| text.into())
+}
+
+/// The value of a JSON number with a fraction or an exponent, if it is whole. A float would round it above 2^53.
+fn integer(text: &str) -> Option<i128> {
+    text.parse::<Number>().ok()?;
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+
+    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+    let decimals = i32::try_from(fraction.len()).ok()?;
+    let shift = exponent.parse::<i32>().ok()?.checked_sub(decimals)?;
+    let scale = 10_i128.checked_pow(shift.unsigned_abs())?;
+
+    if shift >= 0 {
+        digits.checked_mul(scale)
+    } else {
+        (digits % scale == 0).then_some(digits / scale)
+    }
 }
 
 /// A float as an integer, if it is exactly one.
