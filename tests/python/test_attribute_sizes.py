@@ -62,9 +62,16 @@ def test_too_large_attributes_terminate_the_run(plain: AttributeClient, decision
     assert not plain.values(name).keys() & values.keys()
 
 
+def test_a_value_may_be_as_large_as_the_limit(plain: AttributeClient) -> None:
+    values: Values = {"Color": "x" * 2_046}
+    plain.start_with("full", {})
+    plain.decide("full", upsert(values), start_child(values), continue_as_new(values))
+    assert plain.values("full") == values
+
+
 def test_the_total_is_that_after_an_upsert(plain: AttributeClient) -> None:
     plain.start_with("growing", dict(list(MANY.items())[:19]))
-    plain.decide("growing", upsert({"Color": "x" * 2_046}))
+    plain.decide("growing", upsert({"Color": "x" * 1_000}))
     plain.decide("growing", upsert({"Note0": None, "Note19": MANY["Note19"]}))
     assert rejection(plain, "growing", upsert({"Note20": MANY["Note20"]}), "total size")[1] == Status.WORKFLOW_EXECUTION_STATUS_TERMINATED
 

@@ -9,6 +9,7 @@ import grpc
 import pytest
 from attribute_calls import FLAGS, AttributeClient, encoded
 from support import Server, free_port, until
+from temporalio.api.enums.v1 import BatchOperationState
 from test_backups import done, mainstay
 
 KEY = "mainstay.filterRules"
@@ -68,8 +69,13 @@ def test_a_batch_job_terminates_only_what_postgres_finds(plain: AttributeClient)
     until(lambda: plain.call("DescribeBatchOperation", job_id="job").HasField("close_time"))
     assert plain.find("ExecutionStatus = 'Terminated'") == "exact"
 
+    # A filter that only the default rules accept fails the job.
+    invalid = "Name = 'orders & west'"
     with pytest.raises(grpc.RpcError, match="an operator lacks its word"):
-        plain.call("StartBatchOperation", job_id="wrong", reason="dropped", visibility_query="Name = 'orders & west'", termination_operation={})
+        plain.find(invalid)
+    plain.call("StartBatchOperation", job_id="wrong", reason="dropped", visibility_query=invalid, termination_operation={})
+    until(lambda: plain.call("DescribeBatchOperation", job_id="wrong").state == BatchOperationState.BATCH_OPERATION_STATE_FAILED)
+    assert plain.find("ExecutionStatus = 'Terminated'") == "exact"
 
 
 def test_other_lists_and_the_ui_follow(plain: AttributeClient, server: Server, ui_port: int) -> None:

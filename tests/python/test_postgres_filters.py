@@ -12,8 +12,24 @@ RECORDED = json.loads(ANSWERS.read_text(encoding="utf-8"))
 
 # Mainstay's answers where they differ on purpose. `docs/using/list-filters.md` has a row for each group.
 DIFFERENCES: dict[str, dict[str, Answer]] = {
-    "orders": {},
-    "texts": {},
+    "orders": {
+        # Temporal strips quotes from the ends of a Keyword.
+        "Color = '''red'''": "",
+        # Postgres rounds a Double.
+        "Price = 1.000001": "e", "Price = 1": "",
+        # Refused there.
+        "ORDER BY Size": "a b c d e f", "Price = -0.25": "c", "Size = '7.0'": "a",
+        # Refused here.
+        "Price < 'Infinity'": REFUSED, "Price = 'NaN'": REFUSED, "Tags = 7": REFUSED,
+    },
+    "texts": {
+        # Postgres drops a backslash from the value.
+        r"Name = 'dir\\file'": "backslash", "Name = 'dirfile'": "",
+        # Refused there.
+        "Name = '?'": "marks",
+        # Refused here.
+        "Name = 'leave<->it'": REFUSED, "Name = 'leave<2>at'": REFUSED, "Name = 'door:A'": REFUSED,
+    },
 }
 
 

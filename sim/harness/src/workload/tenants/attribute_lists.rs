@@ -1,5 +1,5 @@
-//! The second half of the tenant of search attributes, in a namespace that has drawn its rules for filters. Attributes of
-//! every type hold lists, and some upserts exceed a limit. Lists, orders and groups equal a model.
+//! The second half of the tenant of search attributes, in a namespace that draws its rules for filters and then changes
+//! them. Attributes hold lists, and some upserts exceed a limit. Lists, orders and groups equal a model.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,7 @@ use mainstay_api::temporal::command::v1::{
 };
 use mainstay_api::temporal::common::v1::{SearchAttributes, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{CommandType, EventType, IndexedValueType};
+use mainstay_api::temporal::namespace::v1::UpdateNamespaceInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Limits;
 use mainstay_sim_runtime::draw;
@@ -73,6 +74,22 @@ fn any_of<T>(items: &[T], test: impl Fn(&T) -> bool) -> Option<bool> {
 }
 
 impl Rules {
+    /// The data of a namespace that chooses these rules.
+    fn data(self) -> BTreeMap<String, String> {
+        let name = match self {
+            Self::Elasticsearch => "elasticsearch",
+            Self::Postgres => "postgres",
+        };
+        [("mainstay.filterRules".to_owned(), name.to_owned())].into()
+    }
+
+    fn other(self) -> Self {
+        match self {
+            Self::Elasticsearch => Self::Postgres,
+            Self::Postgres => Self::Elasticsearch,
+        }
+    }
+
     /// The answer of a condition on a Text or a KeywordList, given what it would be in SQL.
     fn if_missing(self, answer: Option<bool>) -> Option<bool> {
         match self {
@@ -212,17 +229,40 @@ pub(super) async fn work(tenant: &Namespace) {
     join_all(changes.map(|(row, run)| change(namespace, row, run))).await;
     check(&namespace.reconnected(), &rows, rules).await;
 
+    switch_rules(namespace, &rows, rules.other()).await;
     join_all(runs.iter().map(|run| namespace.terminate(run))).await;
+}
+
+/// Chooses other rules. As soon as that is acknowledged they hold at every node, since a batch job may follow at once.
+async fn switch_rules(namespace: &Namespace, rows: &[Row], rules: Rules) {
+    let request = api::UpdateNamespaceRequest {
+        namespace: namespace.name.into(),
+        update_info: Some(UpdateNamespaceInfo {
+            data: rules.data(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    succeed!(namespace, stub.update_namespace, request);
+
+    let query = "Note = 'orders'";
+    let has_word = |note: &&str| rules.has_word(note, "orders");
+    let matching: Vec<&Row> = rows
+        .iter()
+        .filter(|row| row.notes.iter().any(has_word))
+        .collect();
+
+    let list_at_some_node = |_| async {
+        let listed = namespace.reconnected().list(query, 100).await;
+        must_equal(query, &sorted_ids(&listed), &ids_of(&matching), rows);
+    };
+    join_all((0..3).map(list_at_some_node)).await;
 }
 
 /// Registers the namespace with its rules, so that no node knows it without them.
 async fn register(namespace: &Namespace, rules: Rules) {
-    let name = match rules {
-        Rules::Elasticsearch => "elasticsearch",
-        Rules::Postgres => "postgres",
-    };
     let mut request = namespace.register_request();
-    request.data = [("mainstay.filterRules".to_owned(), name.to_owned())].into();
+    request.data = rules.data();
 
     match retry!(namespace, stub.register_namespace, request) {
         // An earlier try may have registered it.
