@@ -9,16 +9,20 @@ import dataclasses
 import uuid
 from collections.abc import AsyncIterator, Iterator, Sequence
 from datetime import timedelta
+from pathlib import Path
 
 import nexusrpc
 import pytest
 from billing import create_endpoint
+from google.protobuf.json_format import MessageToJson
+from limited_runs import Run
 from nexusrpc.handler import service_handler
 from plain_client import PlainClient
 from support import Server, eventually
 from temporalio import activity, nexus, workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.api.enums.v1 import EventType
+from temporalio.api.history.v1 import History
 from temporalio.api.nexus.v1 import PropagatedSerializationContext
 from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowHandle, WorkflowUpdateStage
@@ -220,3 +224,23 @@ async def test_an_archived_run_returns_its_context(vault: Server, tmp_path_facto
         lambda page: page.archived,
     )
     assert result.propagated_nexus_serialization_context == context_of("seal")
+    described = client.call("DescribeWorkflowExecution", execution=run)
+    assert described.workflow_extended_info.propagated_nexus_serialization_context == context_of("seal")
+
+
+def test_an_import_keeps_a_context_that_is_within_the_limit(vault: Server, tmp_path: Path) -> None:
+    client = PlainClient(vault)
+    run = Run(client, propagated_nexus_serialization_context=context_of("seal"))
+    run.decide()
+    history = History(events=client.history(run.id))
+    client.call("TerminateWorkflowExecution", workflow_execution=run.execution)
+    (whole := tmp_path / "whole.json").write_text(MessageToJson(history))
+
+    history.events[0].workflow_execution_started_event_attributes.propagated_nexus_serialization_context.service = "x" * 1001
+    (long := tmp_path / "long.json").write_text(MessageToJson(history))
+    refusal = mainstay("workflow", "import", long, "--address", vault.address)
+    assert "1001 bytes in a name of a Nexus serialization context, and the limit is 1000" in refusal.stderr
+
+    done(mainstay("workflow", "import", whole, "--address", vault.address))
+    assert run.status() == "RUNNING"
+    assert client.call("GetWorkflowExecutionHistory", execution=run.execution).propagated_nexus_serialization_context == context_of("seal")

@@ -37,7 +37,7 @@ TerminateWorkflowExecution TriggerWorkflowRule UnpauseActivity UnpauseActivityEx
 UpdateActivityExecutionOptions UpdateActivityOptions UpdateSchedule UpdateTaskQueueConfig UpdateWorkerBuildIdCompatibility
 UpdateWorkerConfig UpdateWorkerDeploymentVersionComputeConfig UpdateWorkerDeploymentVersionMetadata UpdateWorkerVersioningRules
 UpdateWorkflowExecution UpdateWorkflowExecutionOptions DeprecateNamespace RegisterNamespace UpdateNamespace DeleteNamespace
-AddSearchAttributes RemoveSearchAttributes
+AddSearchAttributes RemoveSearchAttributes RestoreNamespace SoftDeleteNamespace
 """
 CHANGES = [name for name in NEED_WRITE.split() if name in METHODS]
 """What needs `write` or more, as far as the SDK's descriptors have it."""

@@ -13,6 +13,7 @@ use mainstay_api::record::{
 use mainstay_api::temporal::common::v1::{Payload, Priority};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as A};
+use mainstay_api::temporal::nexus::v1::PropagatedSerializationContext;
 use mainstay_base::{RunId, Slot};
 use mainstay_engine::{EntityKey, MessageId, Table};
 use prost::Message;
@@ -44,6 +45,7 @@ struct Rebuilt {
     batch_event_id: i64,
     memo: BTreeMap<String, Payload>,
     priority: Option<Priority>,
+    nexus_context: Option<PropagatedSerializationContext>,
     problems: Vec<String>,
 }
 
@@ -357,7 +359,16 @@ impl Owned<'_> {
         let details: Option<RunDetails> =
             self.store
                 .record(self.entity, Table::RunDetails, Some(self.run), &[]);
-        let memo = details.unwrap_or_default().memo.unwrap_or_default().fields;
+        let details = details.unwrap_or_default();
+        same(
+            "Nexus context",
+            format!("{:?}", (r.has_nexus_context, &details.nexus_context)),
+            format!(
+                "{:?}",
+                (rebuilt.nexus_context.is_some(), &rebuilt.nexus_context)
+            ),
+        );
+        let memo = details.memo.unwrap_or_default().fields;
         for event in &buffered {
             if let Some(A::WorkflowExecutionOptionsUpdatedEventAttributes(a)) = &event.attributes {
                 priority = a.priority.clone().or(priority);
@@ -973,6 +984,7 @@ impl Rebuilt {
             A::WorkflowExecutionStartedEventAttributes(a) => {
                 self.memo = a.memo.clone().unwrap_or_default().fields;
                 self.priority.clone_from(&a.priority);
+                self.nexus_context = a.propagated_nexus_serialization_context.clone();
             }
             A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
                 self.priority = a.priority.clone().or(self.priority.take());
@@ -1006,21 +1018,20 @@ impl Rebuilt {
                 }
             }
             A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => {
-                let meta = a
-                    .request
-                    .as_ref()
-                    .and_then(|request| request.meta.clone())
-                    .unwrap_or_default();
-                self.updates
-                    .entry(meta.update_id)
-                    .or_default()
-                    .admitted_event_id = id;
+                let request = a.request.clone().unwrap_or_default();
+                let update_id = request.meta.unwrap_or_default().update_id;
+                let update = self.updates.entry(update_id).or_default();
+                update.admitted_event_id = id;
+                update.nexus_context = request.propagated_nexus_serialization_context;
             }
             A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
-                self.updates
-                    .entry(a.protocol_instance_id.clone())
-                    .or_default()
-                    .accepted_event_id = id;
+                let update_id = a.protocol_instance_id.clone();
+                let update = self.updates.entry(update_id).or_default();
+                update.accepted_event_id = id;
+                // After an Admitted event, only that one has the request.
+                if let Some(request) = &a.accepted_request {
+                    update.nexus_context = request.propagated_nexus_serialization_context.clone();
+                }
             }
             A::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
                 let meta = a.meta.clone().unwrap_or_default();
