@@ -204,6 +204,17 @@ fn check_names(tx: &Transaction<'_>, state: &ReplayState) -> Result<(), String> 
     for timer in state.timers.values() {
         names.check(timer.timer_id.len(), "bytes in a timer id")?;
     }
+
+    let of_updates = state.updates.values().map(|update| &update.nexus_context);
+    let details = state.run.details(tx);
+    for context in of_updates.chain([&details.nexus_context]).flatten() {
+        for name in [&context.endpoint, &context.service, &context.operation] {
+            Limit::fixed(limits::ID_LENGTH_MAX).check(
+                name.len(),
+                "bytes in a name of a Nexus serialization context",
+            )?;
+        }
+    }
     Ok(())
 }
 
