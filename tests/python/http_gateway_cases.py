@@ -148,7 +148,7 @@ BODIES = [
     *starts("input", '"input": [VALUE]', *INPUTS),
     *starts("input", '"input": [VALUE]', *INPUTS, target="/api/v1" + START),
     *starts("input", '"input": VALUE', "null", "[]", '{"payloads": [1]}', "1"),
-    *starts("memo", '"memo": {"fields": VALUE}', '{"a": 1, "b.c": {"data": 2}}', "{}", "[]", target="/api/v1" + START),
+    *starts("memo", '"memo": {"fields": VALUE}', '{"a": 1, "b.c": {"data": 2}}', '{"raw": {"data": "YWJj"}}', "{}", "[]", target="/api/v1" + START),
     *(Case("input", "POST", START, WORKFLOW.replace("VALUE", f'"input": {{"payloads": [{payload}]}}'),
            (("Content-Type", "application/json+no-payload-shorthand"),)) for payload in ('{"data": "abcd"}', '{"data": 1}')),
     *(Case("timeout", "POST", START, WORKFLOW.replace("VALUE", '"workflowRunTimeout": "9s"'), (("Content-Type", kind),))

@@ -42,6 +42,7 @@ DIFFERENCES: list[tuple[str, object, str]] = [
     ('"1.0000000001s"', "1s", LENIENT),
     ('00.1234567891Z"', "2030-01-01T01:30:00.123456789Z", LENIENT),
     ('"priority,"', 2, LENIENT),
+    ('{"raw": {"data"', {"raw": ["abc"]}, "under /api/v1, a header or a memo that was read in full can be sent back"),
     ('"BUFFERONE"', "SCHEDULE_OVERLAP_POLICY_BUFFER_ONE", "separators in the short name of an enum value do not matter"),
     ("buildIds[a]=", ["b"], NO_ELEMENT),
     ("buildIds[]=", ["a", "b"], NO_ELEMENT),

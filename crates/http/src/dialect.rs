@@ -26,8 +26,8 @@ pub struct Dialect {
 pub enum PayloadReading {
     /// It is a full payload only if it has exactly an encoding and data, as on Temporal's gateway.
     Shorthand,
-    /// It is also a full payload if it has an encoding and no data, or refers to external storage. So what the web
-    /// interface has read in full can be sent back.
+    /// It is also a full payload if it has an encoding and no data, or refers to external storage. The value of a
+    /// map needs no encoding. So what the web interface has read in full can be sent back.
     Either,
     /// It is a full payload if it has no other fields than a payload's.
     #[default]

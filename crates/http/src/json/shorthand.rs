@@ -114,6 +114,7 @@ type Members<'a> = BTreeMap<String, &'a RawValue>;
 pub(super) fn expanded(
     value: &RawValue,
     reading: PayloadReading,
+    is_map_value: bool,
 ) -> serde_json::Result<Option<Value>> {
     let text = value.get();
     if text == "null" {
@@ -125,7 +126,11 @@ pub(super) fn expanded(
         let object: Members<'_> = serde_json::from_str(text)?;
         let is_payload = match reading {
             PayloadReading::Shorthand => looks_like_payload(&object),
-            PayloadReading::Either => may_be_payload(&object) && is_encoded(&object),
+            PayloadReading::Either => {
+                // No SDK can decode an argument without an encoding, but context propagators write such headers.
+                let is_raw = is_map_value && has_only_bytes(&object);
+                may_be_payload(&object) && (is_encoded(&object) || is_raw)
+            }
             PayloadReading::Full => may_be_payload(&object),
         };
         if is_payload {
@@ -187,6 +192,17 @@ fn is_encoded(object: &Members<'_>) -> bool {
         .and_then(|metadata| member(metadata, ENCODING));
     let data = object.get("data").filter(|data| data.get() != "null");
     encoding.is_some_and(is_bytes) && data.copied().is_none_or(is_bytes)
+}
+
+/// Whether the data and the metadata are in base64, as far as the object has them.
+fn has_only_bytes(object: &Members<'_>) -> bool {
+    let given = |name: &str| object.get(name).copied().filter(|raw| raw.get() != "null");
+    let is_map_of_bytes = |metadata: &RawValue| {
+        serde_json::from_str::<Members<'_>>(metadata.get())
+            .is_ok_and(|members| members.values().copied().all(is_bytes))
+    };
+
+    given("data").is_none_or(is_bytes) && given("metadata").is_none_or(is_map_of_bytes)
 }
 
 fn is_bytes(value: &RawValue) -> bool {

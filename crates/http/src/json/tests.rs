@@ -269,10 +269,13 @@ fn shorthand_reaches_fields_maps_and_lists() {
 }
 
 #[test]
-fn full_payloads_without_data_can_be_sent_back_on_the_routes_of_the_web_interface() {
+fn full_payloads_without_data_or_encoding_can_be_sent_back_on_the_routes_of_the_web_interface() {
     for payload in [
         r#"{"metadata":{"encoding":"YmluYXJ5L3BsYWlu"}}"#,
         r#"{"externalPayloads":[{"sizeBytes":"9"}]}"#,
+        r#"{"metadata":{"owner":"abcd"},"data":"abcd"}"#,
+        r#"{"data":"abcd"}"#,
+        "{}",
     ] {
         assert_eq!(
             round("common.v1.Memo", &memo(payload), Either, CANONICAL),

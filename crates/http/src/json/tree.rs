@@ -52,6 +52,7 @@ fn parse(message: &MessageDescriptor, text: &[u8], state: &ParseState) -> Result
         state,
         shape: Shape::Message(message.clone()),
         field: "the request",
+        is_map_value: false,
     };
 
     let parsed = root
@@ -151,6 +152,8 @@ struct Node<'a> {
     shape: Shape,
     /// The name of the field that the value is, or is inside of, for limits and errors.
     field: &'a str,
+    /// Whether the value is one of a map, such as a header or a field of a memo.
+    is_map_value: bool,
 }
 
 impl Node<'_> {
@@ -208,7 +211,8 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
                 if self.state.is_recorded && shorthand::has_encoding(raw) {
                     return self.with(Shape::Plain).parse(raw.get());
                 }
-                match shorthand::expanded(raw, self.state.reading).map_err(D::Error::custom)? {
+                let expanded = shorthand::expanded(raw, self.state.reading, self.is_map_value);
+                match expanded.map_err(D::Error::custom)? {
                     Some(payload) => self.count(ELEMENTS_OF_PAYLOAD).map(|()| payload),
                     None => self.with(Shape::Plain).parse(raw.get()),
                 }
@@ -336,11 +340,16 @@ impl<'de> Visitor<'de> for Node<'_> {
                         state: self.state,
                         shape: Shape::of_field(field),
                         field: field.name(),
+                        is_map_value: false,
                     };
                     entries.next_value_seed(Nullable(node))?
                 }
                 (None, Shape::Map(shape)) => {
-                    entries.next_value_seed(self.with(Shape::clone(shape)))?
+                    let node = Node {
+                        is_map_value: true,
+                        ..self.with(Shape::clone(shape))
+                    };
+                    entries.next_value_seed(node)?
                 }
                 (None, _) => entries.next_value_seed(self.with(Shape::Plain))?,
             };

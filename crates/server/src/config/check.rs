@@ -213,6 +213,17 @@ mod tests {
     }
 
     #[test]
+    fn dynamic_values_that_a_start_would_not_obey_are_named() {
+        let text = "[dynamic]\nlimit.memoSize.error = ''\nhistory.maxInFlightUpdates = 1000000\nlimit.maxIDLength = 255\n";
+        let report = check(text).expect("a server starts with it");
+        let notes: Vec<_> = report.lines().skip(1).collect();
+
+        assert_eq!(notes.len(), 2, "{report}");
+        assert!(notes[0].contains("ignored: limit.memoSize.error must be"));
+        assert!(notes[1].contains("history.maxInFlightUpdates: this limit can be at most"));
+    }
+
+    #[test]
     fn all_mistakes_are_named() {
         assert_eq!(check(""), Ok("F is fine; settings in it: 0".into()));
         assert_eq!(

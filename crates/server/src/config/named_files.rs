@@ -8,6 +8,7 @@ use super::ConfigError;
 use super::completed::{Effective, EffectiveConfig, lenient, start};
 use super::definitions::{DYNAMIC, Definitions, Which};
 use crate::serve::auth::{self, AuthFlags};
+use crate::serve::dynamic_config::DynamicConfig;
 use crate::serve::dynamic_config::file::DynamicFile;
 use crate::serve::nexus::NexusFlags;
 use crate::serve::reload::Reload;
@@ -35,6 +36,13 @@ pub fn check(completed: &EffectiveConfig) -> Result<String, ConfigError> {
     let effective = completed.effective();
     let values = |name: &'static str| effective.iter().filter(move |setting| setting.name == name);
     let dynamic_pairs: Vec<String> = values(DYNAMIC).filter_map(dynamic_pair).collect();
+
+    // A start only warns of these values, so they are no mistakes. One that stops a start was reported before.
+    let warnings = DynamicConfig::parse(&dynamic_pairs).map(|config| config.warnings());
+    for warning in warnings.unwrap_or_default() {
+        report += &format!("\n{warning}");
+    }
+
     let dynamic_files =
         values("dynamic-config-file").flat_map(|setting| setting.values.iter().flatten());
 
