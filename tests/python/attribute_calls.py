@@ -76,7 +76,7 @@ class AttributeClient(PlainClient):
         """The sorted ids that a filter finds, between spaces."""
         return " ".join(sorted(self.ordered(query)))
 
-    def export(self, workflow_id: str, values: Values, file: Path) -> Path:
+    def export(self, workflow_id: str, values: Values, file: Path, names_types: bool = True) -> Path:
         """Writes the history of a new workflow as another server could have it: started with `values`, whatever they are."""
         self.start_with(workflow_id, {})
         self.decide(workflow_id)
@@ -85,5 +85,8 @@ class AttributeClient(PlainClient):
 
         attributes = history.events[0].workflow_execution_started_event_attributes.search_attributes
         attributes.CopyFrom(type(attributes)(**encoded(values)))
+        if names_types:
+            for name, value in attributes.indexed_fields.items():
+                value.metadata["type"] = TYPES.get(name, "Keyword").encode()
         file.write_text(MessageToJson(history))
         return file

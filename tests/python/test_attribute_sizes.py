@@ -129,16 +129,17 @@ def test_a_run_above_a_limit_keeps_working(tmp_path: Path) -> None:
         plain = AttributeClient(server)
         plain.start_with("above", held)
         # Its values lack the types that a command's values get.
-        done(mainstay("workflow", "import", plain.export("imported", held, tmp_path / "history.json"), "--address", server.address))
+        done(mainstay("workflow", "import", plain.export("imported", held, tmp_path / "history.json", names_types=False), "--address", server.address))
 
     with Server(*FLAGS, *LOWERED, data_dir=tmp_path / "data", log=tmp_path / "log") as server:
         plain = AttributeClient(server)
         for name in ("above", "imported"):
             plain.decide(name, upsert({"Size": 2}), start_child(held, f"child-of-{name}"))
+            until(lambda name=name: any(event.HasField("child_workflow_execution_started_event_attributes") for event in plain.history(name)))
             plain.decide(name, continue_as_new(held))
             plain.decide(name, upsert({"Color": "z" * 400}))
             assert plain.values(name).items() >= (held | {"Color": "z" * 400}).items()
-            until(lambda name=name: plain.find(f"ParentWorkflowId = '{name}'"))
+            assert plain.values(f"child-of-{name}") == held
 
             # Above the total, a run can still count on and take a patch.
             plain.decide(name, upsert({"Size": 10**15, "TemporalChangeVersion": ["patch" * 19]}), upsert({"Tags": ["gift" * 23]}))

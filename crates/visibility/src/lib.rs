@@ -197,6 +197,11 @@ impl Query {
         Ok(self)
     }
 
+    /// Whether a namespace's rules can change what the filter finds.
+    pub fn depends_on_rules(&self) -> bool {
+        self.condition.as_ref().is_some_and(rules::matter_to)
+    }
+
     /// Whether rows of the system can match, as they do if the filter names their division.
     pub fn shows_system(&self) -> bool {
         !self.hides_system

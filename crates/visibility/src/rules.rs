@@ -51,6 +51,18 @@ impl FilterRules {
     }
 }
 
+/// Whether the rules matter to a condition: it compares a Text or a KeywordList.
+pub(crate) fn matter_to(condition: &Condition) -> bool {
+    match condition {
+        Condition::Not(inner) => matter_to(inner),
+        Condition::And(parts) | Condition::Or(parts) => parts.iter().any(matter_to),
+        Condition::Holds { .. } | Condition::Mentions { .. } | Condition::MatchesText { .. } => {
+            true
+        }
+        _ => false,
+    }
+}
+
 /// Rewrites a condition, which the converter makes by Elasticsearch's rules, to follow those of Postgres.
 pub(crate) fn for_postgres(condition: Condition) -> Result<Condition, Refusal> {
     let each = |parts: Vec<Condition>| -> Result<Vec<Condition>, Refusal> {

@@ -48,6 +48,7 @@ pub(crate) async fn gather_rows<R: Runtime>(
     node: &Node<R>,
     list: ListRequest,
 ) -> Result<RowsRead, Error> {
+    let list = list.with_current_rules(node, false).await?;
     loop {
         match gather_page(node, list.clone()).await {
             // This node has just lost a replica that it was reading.
@@ -169,6 +170,7 @@ pub(crate) async fn gather_counts<R: Runtime>(
     node: &Node<R>,
     list: ListRequest,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
+    let list = list.with_current_rules(node, true).await?;
     loop {
         match gather_count(node, list.clone()).await {
             Err(Error::Moved) if !node.is_stopped() => R::sleep(RETRY_AFTER.get()).await,
@@ -277,6 +279,7 @@ impl LeaderCall for ReadRows {
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<RowsRead, Error> {
         let (list, part) = decode_request(node, attempt.group, self.request).await?;
+        let list = list.with_current_rules(node, false).await?;
         rows_at(node, list, part).await
     }
 }
@@ -306,6 +309,7 @@ impl LeaderCall for CountRows {
         attempt: Attempt,
     ) -> Result<CountWorkflowExecutionsResponse, Error> {
         let (list, part) = decode_request(node, attempt.group, self.request).await?;
+        let list = list.with_current_rules(node, true).await?;
         count_at(node, list, part).await
     }
 }
@@ -337,12 +341,10 @@ async fn decode_request<R: Runtime>(
         ..
     } = request;
     let list = ListRequest {
-        namespace,
-        lists,
-        filter,
         token: token.into(),
         size: size as usize,
         as_of_ns,
+        ..ListRequest::new(&namespace, lists, filter)
     };
     let part = Part {
         groups: vec![group],

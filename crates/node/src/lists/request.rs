@@ -7,9 +7,12 @@ use mainstay_api::peer::{ReadRows, RowsRead, read_rows};
 use mainstay_api::record::{SplitsRecord, VisibilityRecord};
 use mainstay_base::{EntityKind, Knob};
 use mainstay_engine::Error;
-use mainstay_shard::{ListPosition, ListSpace, Placement};
+use mainstay_runtime::Runtime;
+use mainstay_shard::{ListPosition, ListSpace, METADATA_GROUP, Placement};
 use mainstay_visibility::{FilterRules, Query};
 
+use crate::node::Node;
+use crate::routing::reads;
 use crate::service::Namespace;
 
 /// Which rows a list shows, and how its filter is parsed.
@@ -56,6 +59,8 @@ pub(crate) struct ListRequest {
     pub(crate) namespace: Namespace,
     pub(crate) lists: ListKind,
     pub(crate) filter: String,
+    /// The namespace's rules for filters. See [`Self::with_current_rules`].
+    pub(crate) rules: FilterRules,
     /// Where the page begins.
     pub(crate) token: Vec<u8>,
     pub(crate) size: usize,
@@ -70,6 +75,7 @@ impl ListRequest {
             namespace: Arc::clone(namespace),
             lists,
             filter: filter.into(),
+            rules: FilterRules::of_namespace(&namespace.data),
             token: Vec::new(),
             size: 0,
             as_of_ns: 0,
@@ -85,8 +91,32 @@ impl ListRequest {
         }
     }
 
-    /// Parses the filter by the rules for this kind of list: as that of a count if `counts` is set, and otherwise as that of a list.
+    /// The same request, with every change of the namespace's rules that was acknowledged before this call. By outdated
+    /// rules, a batch job could terminate workflows that its filter no longer finds. `counts` is as for [`Self::query`].
+    pub(crate) async fn with_current_rules<R: Runtime>(
+        mut self,
+        node: &Node<R>,
+        counts: bool,
+    ) -> Result<Self, Error> {
+        if !self.query_by_default_rules(counts)?.depends_on_rules() {
+            return Ok(self);
+        }
+
+        Box::pin(reads::catch_up(node, METADATA_GROUP)).await?;
+        if let Some(namespace) = node.state().registry.by_id(&self.namespace.id) {
+            self.rules = FilterRules::of_namespace(&namespace.data);
+        }
+        Ok(self)
+    }
+
+    /// Parses the filter for this kind of list: as that of a count if `counts` is set, and otherwise as that of a list.
     pub(crate) fn query(&self, counts: bool) -> Result<Query, Error> {
+        self.query_by_default_rules(counts)?
+            .with_rules(self.rules)
+            .map_err(Error::InvalidArgument)
+    }
+
+    fn query_by_default_rules(&self, counts: bool) -> Result<Query, Error> {
         let filter = &self.filter;
         let custom = &self.namespace.search_attributes;
         let query = match self.lists {
@@ -98,11 +128,7 @@ impl ListRequest {
             ListKind::NexusOperations => Query::parse_operations(filter, custom, counts),
             ListKind::Activities => Query::parse_activities(filter, custom, counts),
         };
-
-        let rules = FilterRules::of_namespace(&self.namespace.data);
-        query
-            .and_then(|query| query.with_rules(rules))
-            .map_err(Error::InvalidArgument)
+        query.map_err(Error::InvalidArgument)
     }
 
     /// The request as another node is sent it, with the table of slots that all shards must go by.
