@@ -167,6 +167,8 @@ async def test_what_is_documented_is_there_and_nothing_else(own, port):
     assert not missing, "documented, and not there"
     for name, kind in shown.items():
         assert known[name][0].startswith(kind), name
+        if kind == "histogram":
+            assert all(re.search(rf"^{name}_{part}[{{ ]", text, re.M) for part in ("bucket", "sum", "count")), name
     assert not [name for name in shown if name.endswith("_total") and not name.startswith(("mainstay_", "process_"))]
 
 

@@ -187,6 +187,10 @@ def check_counts(scrape: Scrape, queue: str) -> None:
     assert scrape.by("first_attempt", "failed_workflow_tasks", **bad_commands) == {"true": 1, "false": 1}
     assert scrape.by("failure", "failed_workflow_tasks", operation="RespondWorkflowTaskFailed") == {"NonDeterministicError": 1}
 
+    # The names of these histograms end with the suffix of their count.
+    assert scrape.sum("history_count_count", namespace="default") == scrape.sum("history_count") == 2
+    assert scrape.sum("state_transition_count_count", namespace="default") == scrape.sum("state_transition_count") > 20
+
     for name, count in {"workflow_failed": 1, "workflow_terminate": 1, "workflow_schedule_to_close_latency_count": 2}.items():
         assert scrape.sum(name, operation="CompletionStats", **of_queue) == count, name
 
@@ -299,6 +303,24 @@ def test_names_that_temporal_spells_alike_share_their_series():
         assert scrape.sum("approximate_backlog_count", **of_queue) == 0
         assert scrape.by("namespace", "service_requests", service_name="history", operation="StartWorkflowExecution") == {"default": 3}
         assert scrape.sum("restarts", service_name="history") == 1
+
+
+@pytest.mark.parametrize(("style", "reads", "poll", "late_match"), [
+    ("mainstay", {"GetWorkflowExecutionHistory": 3}, "PollWorkflowTaskQueue", "TaskQueueMgr"),
+    ("temporal", {"GetWorkflowExecutionHistory": 1, "PollWorkflowExecutionHistory": 2}, "TaskQueueMgr", "PollWorkflowTaskQueue"),
+])
+def test_each_style_has_its_operations(style, reads, poll, late_match):
+    with measured("--metrics-labels", style) as (script, port):
+        execution = script.start()
+        script.workflow_task()
+        for waits in (False, True, True):
+            script.call("GetWorkflowExecutionHistory", execution=execution, wait_new_event=waits)
+
+        scrape = Scrape(port)
+        calls = scrape.by("operation", "service_latency_count", service_name="frontend")
+        assert {operation: count for operation, count in calls.items() if "History" in operation} == reads
+        assert scrape.by("operation", "poll_success") == {poll: 1}
+        assert scrape.by("operation", "asyncmatch_latency_count") == {late_match: 1}
 
 
 def test_many_task_queues_do_not_take_the_labels_of_types():

@@ -3,10 +3,12 @@
 //! Handles are kept by namespace, and in it by operation, so that a call costs a look-up and no formatting. Only namespaces that exist get a
 //! label: a client that makes names up makes no series.
 
+use std::any::Any;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mainstay_api::temporal::enums::v1::CommandType;
+use mainstay_api::temporal::workflowservice::v1::GetWorkflowExecutionHistoryRequest;
 use mainstay_node::metrics::{
     ErrorKind, HandleCache, OTHER, Operation, Role, Room, command_name, kind_of,
 };
@@ -15,6 +17,7 @@ use mainstay_runtime::{Instant, Runtime};
 use metrics::{Counter, counter};
 
 use crate::deadline::Budget;
+use crate::method::AnyRequest;
 use crate::status::Refusal;
 
 /// How many namespaces have labels of their own, and how many have histograms of their own.
@@ -22,6 +25,8 @@ const NAMESPACES: usize = 100;
 const NAMESPACES_TIMED: usize = 20;
 /// Temporal's label of a namespace that a request does not name, or that does not exist.
 const UNKNOWN: &str = "_unknown_";
+/// Temporal counts a read of a history that waits for events as this operation, so that alerts on latency can leave it out.
+const HISTORY_POLL: &str = "poll_workflow_execution_history";
 /// Calls that Temporal counts as actions.
 const ACTIONS: [&str; 15] = [
     "CreateSchedule",
@@ -67,7 +72,7 @@ struct InNamespace {
     label: String,
     /// The same as `label` if the namespace has histograms of its own, else [`OTHER`].
     histogram_label: String,
-    /// By the number of the method. Each is made at its first call.
+    /// By the number of the method, and then [`HISTORY_POLL`]. Each is made at its first call.
     operations: Vec<OnceLock<Call>>,
     commands: HandleCache<CommandType, Counter>,
 }
@@ -79,8 +84,8 @@ struct Call {
 }
 
 impl InNamespace {
-    fn new(label: &str, histogram_label: &str, operations: usize) -> Self {
-        let operations = (0..operations).map(|_| OnceLock::new()).collect();
+    fn new(label: &str, histogram_label: &str, methods: usize) -> Self {
+        let operations = (0..=methods).map(|_| OnceLock::new()).collect();
         Self {
             label: label.to_owned(),
             histogram_label: histogram_label.to_owned(),
@@ -105,6 +110,15 @@ impl Calls {
             namespaces: HandleCache::new(NAMESPACES),
             unknown,
             timed: Room::new(NAMESPACES_TIMED),
+        }
+    }
+
+    /// The number under which a request to the method with this number is counted.
+    pub(crate) fn number_of(&self, method: usize, request: &dyn AnyRequest) -> usize {
+        let request: &dyn Any = request;
+        match request.downcast_ref::<GetWorkflowExecutionHistoryRequest>() {
+            Some(read) if read.wait_new_event => self.names.len(),
+            _ => method,
         }
     }
 
@@ -155,7 +169,7 @@ impl Calls {
     /// The handles of the method with this number in a namespace. `None` if there is no such method.
     fn call<'a>(&self, namespace: &'a InNamespace, number: usize) -> Option<&'a Call> {
         let handles = namespace.operations.get(number)?;
-        let name = self.names.get(number)?;
+        let name = self.names.get(number).unwrap_or(&HISTORY_POLL);
 
         Some(handles.get_or_init(|| {
             let name = format!("{}{}", self.prefix, mainstay_api::camel(name));

@@ -178,8 +178,8 @@ impl Machine for ShardMachine {
             });
         }
 
-        // This iterator is lazy: the effects of an entry are carried out when its reply is taken below.
         let commands = Vec::from_iter(entries.iter().filter(|entry| entry.data.is_some()));
+        // This iterator is lazy: the effects of an entry are carried out when its reply is taken below.
         let mut replies = applied
             .into_iter()
             .zip(commands)

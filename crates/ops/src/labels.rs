@@ -65,23 +65,48 @@ impl<R> Styled<R> {
 
     /// The key under which a series is exported.
     fn exported(&self, key: &Key) -> Key {
-        match self.style {
-            LabelStyle::Temporal if Origin::of(key.name()) == Origin::Temporal => {
-                relabelled(key, |label| sanitized(label.value()))
-            }
-            // Queries that select these series by `all`, or that add up a namespace over all roles, must keep their results.
-            LabelStyle::Mainstay if is_request_of_history(key) => {
-                relabelled(key, |label| match label.key() {
-                    "namespace" => "all".to_owned(),
-                    _ => label.value().to_owned(),
-                })
-            }
-            LabelStyle::Mainstay if WITHOUT_NAMESPACE.contains(&key.name()) => {
-                let others = key.labels().filter(|label| label.key() != "namespace");
-                Key::from_parts(key.name().to_owned(), Vec::from_iter(others.cloned()))
-            }
-            _ => key.clone(),
+        if Origin::of(key.name()) != Origin::Temporal {
+            return key.clone();
         }
+
+        let labels = key.labels().filter_map(|label| {
+            let value = match self.style {
+                LabelStyle::Mainstay => mainstay_value(key, label)?.to_owned(),
+                LabelStyle::Temporal => sanitized(temporal_value(key, label)),
+            };
+            Some(Label::new(label.key().to_owned(), value))
+        });
+        Key::from_parts(key.name().to_owned(), Vec::from_iter(labels))
+    }
+}
+
+/// A label's value as every release has written it, so that queries keep their results. `None` leaves the label out.
+fn mainstay_value<'a>(key: &Key, label: &'a Label) -> Option<&'a str> {
+    let is_request_of_history =
+        key.name().starts_with("service_") && value_of(key, "service_name") == Some("history");
+
+    match (label.key(), label.value()) {
+        ("namespace", _) if WITHOUT_NAMESPACE.contains(&key.name()) => None,
+        ("namespace", _) if is_request_of_history => Some("all"),
+        ("operation", "PollWorkflowExecutionHistory") => Some("GetWorkflowExecutionHistory"),
+        (_, value) => Some(value),
+    }
+}
+
+/// A label's value on Temporal, which has other operations in the metrics of task queues.
+fn temporal_value<'a>(key: &Key, label: &'a Label) -> &'a str {
+    if label.key() != "operation" {
+        return label.value();
+    }
+
+    match (key.name(), value_of(key, "task_type")) {
+        ("poll_success" | "poll_success_sync" | "poll_timeouts", _) => "TaskQueueMgr",
+        ("no_poller_tasks", _) => "TaskQueuePartitionManager",
+        ("syncmatch_latency", Some("Workflow")) => "AddWorkflowTask",
+        ("syncmatch_latency", Some("Activity")) => "AddActivityTask",
+        ("asyncmatch_latency", Some("Workflow")) => "PollWorkflowTaskQueue",
+        ("asyncmatch_latency", Some("Activity")) => "PollActivityTaskQueue",
+        _ => label.value(),
     }
 }
 
@@ -93,18 +118,10 @@ fn sanitized(value: &str) -> String {
         .collect()
 }
 
-fn is_request_of_history(key: &Key) -> bool {
-    let is_history = |label: &Label| label.key() == "service_name" && label.value() == "history";
-    key.name().starts_with("service_") && key.labels().any(is_history)
-}
-
-/// The key with other values for its labels.
-fn relabelled(key: &Key, value_of: impl Fn(&Label) -> String) -> Key {
-    let labels: Vec<Label> = key
-        .labels()
-        .map(|label| Label::new(label.key().to_owned(), value_of(label)))
-        .collect();
-    Key::from_parts(key.name().to_owned(), labels)
+/// The value of a series' label of this name.
+fn value_of<'a>(key: &'a Key, name: &str) -> Option<&'a str> {
+    let label = key.labels().find(|label| label.key() == name)?;
+    Some(label.value())
 }
 
 /// Locks a map, which no panic can leave half changed.

@@ -36,6 +36,8 @@ Start every node with `--metrics-labels temporal`. It changes only the metrics t
 | label values | as they are: `night-jobs` | as tally, Temporal's default exporter, writes them. Each character other than an ASCII letter or digit becomes `_`: `night_jobs` |
 | `namespace` of `service_*` in the role `history` | `all` | the namespace |
 | `namespace` of `persistence_*`, `task_requests`, `task_errors`, `task_attempt` and `task_latency*` | no such label | the namespace; `all` for reads, and for writes of a whole shard |
+| `operation` of a read of a history that waits | `GetWorkflowExecutionHistory` | `PollWorkflowExecutionHistory`, so that `operation!~\"Poll.*\"` leaves out its latency |
+| `operation` of `poll_*`, `no_poller_tasks`, `syncmatch_latency` and `asyncmatch_latency` | the poll for the first, else `TaskQueueMgr` | as in Temporal 1.28 |
 | buckets of times, `le` | 0.1 ms to 300 s, mostly in steps of 1, 2.5 and 5 | Temporal's defaults: 1 ms to 1,000 s, in steps of 1, 2 and 5. Sizes and counts have its buckets too |
 | `service_name` of `restarts` | `server` | `frontend`, `history`, `matching` and `worker` |
 
@@ -49,11 +51,13 @@ one that adds it to other terms. These queries find less than on Temporal, too:
 |---|---|---|
 | `service_latency` or `service_errors*` of the role `matching` | nothing: task queues are no service of their own | the role `frontend`, `task_dispatch_latency` |
 | `persistence_*` of the roles `frontend` and `matching`, or of operations on task tables such as `CreateTasks` | nothing: a task is written with its workflow | the role `history` |
-| `client_*` | calls between nodes, all with `service_name` `frontend`; nothing on a single node | `service_*` |
+| `persistence_error_with_type` | only failures of the server. Temporal also counts a row that is not found | |
+| `client_*` | calls between nodes, with operations of their own and `service_name` `frontend`; nothing on a single node | `service_*` |
+| `partition` of a task queue, other than `0` | nothing. Sticky queues have the `taskqueue` `__sticky__` | |
 | `service_requests` of `RecordWorkflowTaskStarted` or `RecordActivityTaskStarted` | too few: a task for a waiting poll often starts in the write that creates it | `task_schedule_to_start_latency_count` |
 | `task_*` of `Visibility…`, `TransferActiveTaskActivity` or `TransferActiveTaskWorkflowTask` | nothing: that work needs no background task | `visibility_persistence_*`, `task_dispatch_latency` |
 | `task_latency_queue` of `Transfer…` | no samples: a message has no due time | `task_latency` |
-| a label that the tables below do not list, such as `worker_build_id`, `versioning_behavior` or `resource_exhausted_scope` | nothing | |
+| a label that the tables below do not list, such as `worker_build_id`, `versioning_behavior`, or `namespace` of `command` | nothing | |
 
 If your scrape configuration adds its own `namespace` label, keep the server's as `temporal_namespace`, which Temporal's
 dashboards group by:
@@ -109,9 +113,8 @@ In `workflow_*` and `activity_*`, the bounds of the types also hold for pairs of
 const ABSENT_HEAD: &str = "
 ## Temporal metrics that do not exist
 
-Each metric in Temporal's reference of server metrics, in its server dashboards, and in two widely used sets of alerts is
-either above or here. `crates/ops/temporal-metrics.txt` lists them with their sources. Temporal has further metrics for its own
-internals, which do not exist here either.
+Each metric that the servers of Temporal 1.28.1 and 1.33.0 define, or that its reference and its server dashboards name, is
+either above or here. A test checks that against the names in `crates/ops/temporal-metrics.txt`. A `*` stands for any text.
 
 | names | reason | use instead |
 |---|---|---|

@@ -63,11 +63,32 @@ fn describe(metric: &Metric) {
     }
 }
 
+/// Adds the series `NAME_count` of each histogram whose own name ends with `_count`. The exporter does not repeat that
+/// suffix, and writes the count under the bare name. That series stays, since queries may use it.
+fn with_counts(page: &str) -> String {
+    let histograms: Vec<_> = METRICS
+        .iter()
+        .filter(|metric| metric.kind.buckets().is_some() && metric.name.ends_with("_count"))
+        .map(|metric| metric.name)
+        .collect();
+
+    let mut completed = String::with_capacity(page.len());
+    for line in page.split_inclusive('\n') {
+        completed.push_str(line);
+
+        let (name, rest) = line.split_at(line.find(['{', ' ']).unwrap_or(0));
+        if histograms.contains(&name) {
+            completed.extend([name, "_count", rest]);
+        }
+    }
+    completed
+}
+
 impl Recorder {
     /// All metrics as Prometheus text.
     #[must_use]
     pub fn render(&self) -> String {
-        let page = self.handle.render();
+        let page = with_counts(&self.handle.render());
 
         // The exporter escapes line ends in labels, so those that remain end the lines of the format.
         let needs_escape = |c: char| c != '\n' && (self.is_unprintable)(c);

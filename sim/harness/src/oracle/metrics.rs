@@ -325,8 +325,19 @@ fn check_ranges(scrape: &Scrape) {
 /// Checks that the frontends have counted at least the successes and NOT_FOUND errors that clients have received.
 fn check_answers(scrape: &Scrape) {
     for (method, answers) in tally::all() {
+        let of_operation = |name: &str, operation: &str| {
+            scrape.sum(&format!(
+                "{name},service_name=frontend,operation={operation}"
+            )) as u64
+        };
         let of = |name: &str| {
-            scrape.sum(&format!("{name},service_name=frontend,operation={method}")) as u64
+            // A read of a history that waits is an operation of its own.
+            let waiting = if method == "GetWorkflowExecutionHistory" {
+                of_operation(name, "PollWorkflowExecutionHistory")
+            } else {
+                0
+            };
+            of_operation(name, &method) + waiting
         };
         // The error of update-with-start has the code of one of its parts.
         let not_found = if method == "ExecuteMultiOperation" {
