@@ -99,6 +99,8 @@ set_addresses() {
 
     [[ -n ${PROMETHEUS_ENDPOINT:-} ]] || return 0
     set_default MAINSTAY_METRICS_PORT "${PROMETHEUS_ENDPOINT##*:}"
+    # The application's alerts were written for Temporal's exporter.
+    set_default MAINSTAY_METRICS_LABELS temporal
     if [[ ${PROMETHEUS_ENDPOINT%:*} != "$host" ]]; then
         say "only the port of PROMETHEUS_ENDPOINT has an effect: metrics are served on the address of the API"
     fi

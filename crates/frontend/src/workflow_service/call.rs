@@ -137,7 +137,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         let measured = self.calls.begin::<R, S>(
             &self.service,
-            method.number,
+            self.calls.number_of(method.number, &*request),
             request.namespace(),
             call.budget,
         );
