@@ -44,9 +44,12 @@ async def test_lists_move_and_a_value_above_the_limit_blocks(tmp_path: Path) -> 
         old = AttributeClient(source)
         old.start_with("lists", LISTS)
         old.start_with("large", {"Color": "x" * 3_000})
+        old.start_with("closed", {"Color": "x" * 3_000})
+        old.terminate("closed")
         old.call("UpdateNamespace", update_info={"data": {"mainstay.filterRules": "postgres"}})
         migrate = Command(source.address, target.address)
 
+        assert "frontend.searchAttributesSizeOfValueLimit" in (await migrate("--dry-run")).findings("warnings")["large"]
         blockers = (await migrate(*CUTOVER, code=1)).findings("blockers")
         assert blockers.keys() == {"large"} and "Color value size 3002 exceeds size limit 2048" in blockers["large"]
         assert (await migrate(*CUTOVER, "--skip=large")).report["filterRules"] == "postgres"
@@ -54,6 +57,7 @@ async def test_lists_move_and_a_value_above_the_limit_blocks(tmp_path: Path) -> 
         new = AttributeClient(target)
         new.decide("lists", continue_as_new(LISTS))
         assert new.find("Color = 'express' AND Size = 70") == "lists lists"
+        assert new.find("Color STARTS_WITH 'x'") == "closed"
 
 
 async def test_the_command_says_which_rules_fit_the_source(tmp_path: Path) -> None:
@@ -71,3 +75,7 @@ async def test_the_command_says_which_rules_fit_the_source(tmp_path: Path) -> No
 
         AttributeClient(target).call("UpdateNamespace", update_info={"data": {"mainstay.filterRules": "postgres"}})
         assert await advice("postgres12") == ("postgres", "")
+
+        # The choice at the target outlasts the copy of the source's data.
+        await Command(source.address, target.address)(*CUTOVER)
+        assert AttributeClient(target).call("DescribeNamespace").namespace_info.data["mainstay.filterRules"] == "postgres"

@@ -8,11 +8,9 @@ from pathlib import Path
 import grpc
 import pytest
 from attribute_calls import FLAGS, AttributeClient, Values, command, continue_as_new, encoded, start_child, upsert
-from google.protobuf.json_format import MessageToJson
 from support import Server, until
 from temporalio.api.enums.v1 import WorkflowExecutionStatus as Status
 from temporalio.api.enums.v1 import WorkflowTaskFailedCause as Cause
-from temporalio.api.history.v1 import History
 from test_backups import done, mainstay, refused
 
 MANY = {f"Note{number}": "x" * 1_990 for number in range(21)}
@@ -87,19 +85,6 @@ def test_imports_and_schedules_are_refused(plain: AttributeClient, server: Serve
         plain.call("CreateSchedule", schedule_id=case, schedule={"action": {"start_workflow": workflow}})
 
 
-def test_an_import_cannot_start_a_child_above_the_limit(plain: AttributeClient, server: Server, tmp_path: Path) -> None:
-    plain.start_with("parent", {})
-    plain.decide("parent", start_child({"Color": "x"}))
-    events = plain.history("parent")
-    plain.terminate("parent")
-
-    [initiated] = [event for event in events if event.HasField("start_child_workflow_execution_initiated_event_attributes")]
-    initiated.start_child_workflow_execution_initiated_event_attributes.search_attributes.indexed_fields["Color"].data = json.dumps("x" * 2_047).encode()
-    history = tmp_path / "history.json"
-    history.write_text(MessageToJson(History(events=events[:initiated.event_id])))
-    assert TOO_LARGE["one byte"][1] in refused(mainstay("workflow", "import", history, "--address", server.address))
-
-
 def test_lists_that_the_server_keeps_lose_their_oldest_items(plain: AttributeClient) -> None:
     plain.start_with("builds", {})
     builds = [f"{number:02}{'b' * 200}" for number in range(15)]
@@ -146,7 +131,7 @@ def test_a_run_above_a_limit_keeps_working(tmp_path: Path) -> None:
 
         # A value that grows beyond its limit fails the task, and the run goes on with other commands.
         still_running = (Cause.WORKFLOW_TASK_FAILED_CAUSE_BAD_SEARCH_ATTRIBUTES, Status.WORKFLOW_EXECUTION_STATUS_RUNNING)
-        text = "value size 403 exceeds size limit 100 (set by frontend.searchAttributesSizeOfValueLimit)"
+        text = "value size 403 exceeds size limit 100 (frontend.searchAttributesSizeOfValueLimit)"
         assert rejection(plain, "above", upsert({"Color": "z" * 401}), text) == still_running
         padded = upsert({"Size": 3})
         padded["upsert_workflow_search_attributes_command_attributes"]["search_attributes"]["indexed_fields"]["Size"]["metadata"]["padding"] = b"x" * 300
@@ -158,6 +143,9 @@ def test_a_run_above_a_limit_keeps_working(tmp_path: Path) -> None:
             plain.start_with(f"many-{number}", {})
             too_many = decision({"Size": 1, "Price": 1, "Urgent": True})
             assert rejection(plain, f"many-{number}", too_many, "number of search attributes 3 exceeds limit 2") == still_running
+
+        history = plain.export("many", {"Size": 1, "Price": 1, "Urgent": True}, tmp_path / "history.json")
+        assert "event 1 has 3 search attributes, and the limit is 2" in refused(mainstay("workflow", "import", history, "--address", server.address))
 
         # The server's lists follow the lowered limit too.
         plain.start_with("builds", {})

@@ -1,5 +1,7 @@
 """A namespace chooses the rules of its filters, and they hold wherever a filter is evaluated."""
 
+import signal
+import time
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
@@ -8,8 +10,10 @@ from pathlib import Path
 import grpc
 import pytest
 from attribute_calls import FLAGS, AttributeClient, encoded
+from cluster.nodes import Nodes
 from support import Server, free_port, until
 from temporalio.api.enums.v1 import BatchOperationState
+from temporalio.api.workflowservice.v1 import CountWorkflowExecutionsRequest
 from test_backups import done, mainstay
 
 KEY = "mainstay.filterRules"
@@ -104,3 +108,36 @@ def test_other_lists_and_the_ui_follow(plain: AttributeClient, server: Server, u
 
     plans = [done(mainstay("query", "--explain", text, "--address", server.address)) for text in (query, "Name = 'ord:*'")]
     assert ["index on Name" in plan for plan in plans] == [True, False]
+
+
+def test_a_node_that_has_missed_the_choice_answers_by_it(tmp_path: Path) -> None:
+    nodes = Nodes(3, tmp_path)
+    for server in nodes.servers:
+        server.variables = (("MAINSTAY_SHARDS", "1"),)
+        server._command += FLAGS
+    count = CountWorkflowExecutionsRequest(namespace="default", query="Name = 'orders'")
+
+    try:
+        nodes.start()
+        clients = [AttributeClient(server) for server in nodes.servers]
+        for client in clients:
+            until(lambda client=client: client.find(count.query) == "", ignoring=grpc.RpcError)
+        for workflow_id, name in NAMES.items():
+            clients[0].start_with(workflow_id, {"Name": name})
+
+        for paused, (rules, expected) in enumerate([("postgres", 1), ("elasticsearch", 4), ("postgres", 1)]):
+            process = nodes.servers[paused].process
+            process.send_signal(signal.SIGSTOP)
+            until(lambda other=clients[paused - 1], rules=rules: other.call("UpdateNamespace", 3, update_info={"data": {KEY: rules}}), ignoring=grpc.RpcError)
+
+            # The call waits in the node's socket, beside the news of the choice.
+            answer = clients[paused].stub.CountWorkflowExecutions.future(count, timeout=60)
+            time.sleep(0.2)
+            process.send_signal(signal.SIGCONT)
+            if error := answer.exception():
+                assert error.code() == grpc.StatusCode.UNAVAILABLE
+            else:
+                assert answer.result().count == expected
+            assert until(lambda client=clients[paused]: client.stub.CountWorkflowExecutions(count, timeout=60), ignoring=grpc.RpcError).count == expected
+    finally:
+        nodes.kill()

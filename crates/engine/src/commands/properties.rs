@@ -115,7 +115,7 @@ fn check_limits(
     // other code, instead of being lost.
     let was_above_limit = search_attributes::check_sizes(held, None, limits).is_err();
     if was_above_limit {
-        let text = format!("{excess} (set by {})", excess.setting());
+        let text = format!("{excess} ({})", excess.setting());
         Err(Rejection::Bad(cause, text))
     } else {
         Err(Rejection::Fatal(cause, excess.to_string()))

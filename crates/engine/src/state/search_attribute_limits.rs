@@ -44,8 +44,7 @@ pub enum Excess {
 
 impl Excess {
     /// The key of the setting that raises the limit.
-    #[must_use]
-    pub fn setting(&self) -> &'static str {
+    pub(crate) fn setting(&self) -> &'static str {
         match self {
             Self::Count { .. } => "frontend.searchAttributesNumberOfKeysLimit",
             Self::ValueSize { .. } => "frontend.searchAttributesSizeOfValueLimit",
@@ -122,7 +121,8 @@ pub fn check_sizes(
     // A run above the total would otherwise be stuck at its next `patched`, or when a counter gains a digit. It stays
     // bounded, since a namespace has only so many attributes.
     let is_excused = held.is_some_and(|held| {
-        size_without_servers_own(held) > max && has_ordinary_metadata(attributes, held)
+        let [of_user, _] = by_origin(held);
+        of_user.encoded_len() > max && has_ordinary_metadata(attributes, held)
     });
     if is_excused {
         Ok(())
@@ -131,13 +131,25 @@ pub fn check_sizes(
     }
 }
 
-/// The total size of the attributes that a client or the workflow has set.
-fn size_without_servers_own(attributes: &SearchAttributes) -> usize {
-    let mut of_user = attributes.clone();
-    of_user
-        .indexed_fields
-        .retain(|name, _| !is_set_by_server(name));
-    of_user.encoded_len()
+/// Checks the sizes of the attributes that an imported run has at the end of its history.
+pub(crate) fn check_imported(attributes: &SearchAttributes, limits: &Limits) -> Result<(), Excess> {
+    // What a server has added came on top of the total, so each part is checked by itself.
+    by_origin(attributes)
+        .iter()
+        .try_for_each(|part| check_sizes(part, None, limits))
+}
+
+/// How many of the attributes of an event a client or the workflow has set.
+pub(crate) fn count_of_user(attributes: Option<&SearchAttributes>) -> usize {
+    let names = attributes.iter().flat_map(|all| all.indexed_fields.keys());
+    names.filter(|name| !is_set_by_server(name)).count()
+}
+
+/// Splits attributes into those that a client or the workflow has set, and those of the server.
+fn by_origin(attributes: &SearchAttributes) -> [SearchAttributes; 2] {
+    let fields = attributes.indexed_fields.clone().into_iter();
+    let (of_server, of_user) = fields.partition(|(name, _)| is_set_by_server(name));
+    [of_user, of_server].map(|indexed_fields| SearchAttributes { indexed_fields })
 }
 
 /// Whether no value has unusually large metadata, except as it is `held`. Only the total bounds metadata.

@@ -211,8 +211,7 @@ pub fn has_list_in_single_type(record: &VisibilityRecord) -> bool {
 }
 
 /// Whether the server sets an attribute by itself, so that it is no part of what a client or a workflow has asked for.
-#[must_use]
-pub fn is_set_by_server(name: &str) -> bool {
+pub(crate) fn is_set_by_server(name: &str) -> bool {
     let is_predefined_for_server = [BUILD_IDS, CHECKSUMS, PAUSE_INFO, PROBLEMS].contains(&name);
     is_predefined_for_server
         || name.starts_with("TemporalScheduled")
@@ -235,7 +234,7 @@ fn is_removal(value: &Payload) -> bool {
 }
 
 /// Applies an upsert to search attributes. Null or an empty list removes an attribute.
-pub fn upsert(attributes: &mut SearchAttributes, upserted: &SearchAttributes) {
+pub(crate) fn upsert(attributes: &mut SearchAttributes, upserted: &SearchAttributes) {
     for (name, value) in &upserted.indexed_fields {
         if is_removal(value) {
             attributes.indexed_fields.remove(name);

@@ -1,19 +1,14 @@
-//! Search attributes as a client sets or imports them: how many, how large, and the engine's checks of each. Also the
+//! Search attributes as a client sets them: how many, how large, and the engine's checks of each. Also the
 //! namespace's choice of rules for filters on them.
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::common::v1::SearchAttributes;
-use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
-use mainstay_base::{Limits, features};
+use mainstay_base::features;
 use mainstay_engine::Error;
-use mainstay_engine::search_attributes::{
-    Excess, add_type, check_count, check_sizes, is_set_by_server, upsert,
-};
+use mainstay_engine::search_attributes::{Excess, add_type, check_count, check_sizes};
 use mainstay_visibility::FilterRules;
-use prost::Message;
 
 use crate::status::{CallResult, invalid};
 use crate::validate::sizes::Blobs;
@@ -46,77 +41,6 @@ pub(crate) fn normalise(
     Ok(())
 }
 
-/// Checks the search attributes of a history that is imported or migrated: the number in each event, and the sizes of
-/// those that the run has at the end, and that its children are yet to be started with.
-pub(crate) fn of_history(events: &[Bytes], blobs: Blobs) -> CallResult<()> {
-    if blobs.level < features::LIMITS_ON_EVERY_WAY_IN {
-        return Ok(());
-    }
-
-    check_history(events, &blobs.limits).map_err(|excess| {
-        invalid(format!(
-            "the history is above a limit of search attributes: {excess} (set by {})",
-            excess.setting()
-        ))
-    })
-}
-
-fn check_history(events: &[Bytes], limits: &Limits) -> Result<(), Excess> {
-    let mut merged = SearchAttributes::default();
-    let mut unstarted_children = BTreeMap::new();
-
-    // An event that cannot be decoded is refused by the engine.
-    let decoded = events
-        .iter()
-        .filter_map(|event| HistoryEvent::decode(event.clone()).ok());
-    for event in decoded {
-        let given = match event.attributes {
-            Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => {
-                started.search_attributes
-            }
-            Some(Attributes::UpsertWorkflowSearchAttributesEventAttributes(upserted)) => {
-                upserted.search_attributes
-            }
-            Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated)) => {
-                unstarted_children.insert(event.event_id, initiated.search_attributes);
-                None
-            }
-            Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(started)) => {
-                unstarted_children.remove(&started.initiated_event_id);
-                None
-            }
-            Some(Attributes::StartChildWorkflowExecutionFailedEventAttributes(failed)) => {
-                unstarted_children.remove(&failed.initiated_event_id);
-                None
-            }
-            _ => None,
-        };
-
-        if let Some(given) = given {
-            upsert(&mut merged, &given);
-            let [of_user, _] = by_origin(given);
-            check_count(&of_user, None, limits)?;
-        }
-    }
-
-    for attributes in by_origin(merged) {
-        check_sizes(&attributes, None, limits)?;
-    }
-    for attributes in unstarted_children.values().flatten() {
-        check_count(attributes, None, limits)?;
-        check_sizes(attributes, None, limits)?;
-    }
-    Ok(())
-}
-
-/// Splits attributes into those of the user and those of the server. What a server adds comes on top of the number and
-/// the total, so each part is checked by itself.
-fn by_origin(attributes: SearchAttributes) -> [SearchAttributes; 2] {
-    let fields = attributes.indexed_fields.into_iter();
-    let (of_server, of_user) = fields.partition(|(name, _)| is_set_by_server(name));
-    [of_user, of_server].map(|indexed_fields| SearchAttributes { indexed_fields })
-}
-
 /// Checks the rules for filters that a request puts into a namespace's data, if it names any. `level` is the feature level.
 pub(crate) fn filter_rules(data: &BTreeMap<String, String>, level: u32) -> CallResult<()> {
     const KEY: &str = FilterRules::KEY;
@@ -137,6 +61,7 @@ pub(crate) fn filter_rules(data: &BTreeMap<String, String>, level: u32) -> CallR
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use mainstay_api::temporal::common::v1::Payload;
     use mainstay_api::temporal::enums::v1::IndexedValueType as Type;
 
