@@ -352,6 +352,9 @@ impl Migration {
         let highest = Limits {
             blob_size: BLOB_SIZE_CEILING as u64,
             run: RunLimits::CEILINGS,
+            attribute_count: u32::MAX,
+            attribute_size: u32::MAX,
+            attributes_size: u32::MAX,
             ..Limits::default()
         };
         if let Err(problem) = mainstay_engine::check_copy_under(id, copy, highest, features::NEWEST)

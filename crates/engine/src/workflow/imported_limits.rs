@@ -16,6 +16,7 @@ use prost::Message;
 use crate::state::convert::or_default;
 use crate::state::event::Attributes;
 use crate::state::run_limits::HistoryLimits;
+use crate::state::search_attribute_limits;
 use crate::state::transaction::Transaction;
 use crate::workflow::past::Past;
 use crate::workflow::replay::ReplayState;
@@ -47,6 +48,11 @@ impl Limit {
 
     fn of_queue_names(tx: &Transaction<'_>) -> Self {
         Self::fixed(tx.context.limits.run.lasting_id_length())
+    }
+
+    fn of_attribute_count(tx: &Transaction<'_>) -> Self {
+        let max = tx.context.limits.attribute_count;
+        Self::set("frontend.searchAttributesNumberOfKeysLimit", max)
     }
 
     fn of_blobs(tx: &Transaction<'_>) -> Self {
@@ -109,6 +115,7 @@ pub(super) fn admit(
     check_counts(tx, past, state)
         .and_then(|()| check_names(tx, state))
         .and_then(|()| check_nexus(state))
+        .and_then(|()| check_search_attributes(tx, state))
         .map_err(|problem| Error::invalid(format!("the run {problem}")))?;
 
     let written = past.batches.iter().flat_map(|(_, batch)| &batch.events);
@@ -242,7 +249,17 @@ fn check_nexus(state: &ReplayState) -> Result<(), String> {
     Limit::fixed(limits::CALLBACK_BYTES_MAX).check(bytes, "bytes of callbacks")
 }
 
-/// Checks the links and the blobs of an event, and what only signals and Nexus operations have.
+/// Checks the sizes of the search attributes that the run has now.
+fn check_search_attributes(tx: &Transaction<'_>, state: &ReplayState) -> Result<(), String> {
+    let Some(attributes) = &state.run.details(tx).search_attributes else {
+        return Ok(());
+    };
+
+    search_attribute_limits::check_imported(attributes, &tx.context.limits)
+        .map_err(|excess| format!("is above a limit: {excess} ({})", excess.setting()))
+}
+
+/// Checks the links and the blobs of an event, and what only starts, upserts, signals and Nexus operations have.
 fn check_event(tx: &Transaction<'_>, event: &HistoryEvent) -> Result<(), String> {
     Limit::fixed(limits::LINKS_MAX).check(event.links.len(), "links")?;
     for link in &event.links {
@@ -254,7 +271,17 @@ fn check_event(tx: &Transaction<'_>, event: &HistoryEvent) -> Result<(), String>
     };
     Limit::of_blobs(tx).check(largest_blob(attributes), "bytes in a payload")?;
 
+    let check_attribute_count = |given| {
+        let count = search_attribute_limits::count_of_user(given);
+        Limit::of_attribute_count(tx).check(count, "search attributes")
+    };
     match attributes {
+        Attributes::WorkflowExecutionStartedEventAttributes(started) => {
+            check_attribute_count(started.search_attributes.as_ref())
+        }
+        Attributes::UpsertWorkflowSearchAttributesEventAttributes(upserted) => {
+            check_attribute_count(upserted.search_attributes.as_ref())
+        }
         Attributes::WorkflowExecutionSignaledEventAttributes(signal) => {
             Limit::of_names(tx).check(signal.signal_name.len(), "bytes in its signal name")
         }

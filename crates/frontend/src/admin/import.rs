@@ -50,7 +50,6 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 
         // Validate the history. The result is the children that the workflow still waits for.
         let children = mainstay_engine::check_past(&workflow_id, &events)?;
-        validate::search_attributes::of_history(&events, self.0.blobs(&namespace))?;
         if !request.accept_lost_children && fork.is_none() {
             for child in children {
                 self.require_child(&namespace, child).await?;

@@ -146,7 +146,6 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 validate::workflow_id(&entity, blobs.existing_id_length())?;
                 // This comes first, since it bounds the memory that decoding an event takes.
                 mainstay_engine::check_copy_under(&entity, run, blobs.limits, blobs.level)?;
-                search_attributes::of_history(&run.events, blobs)?;
 
                 if let Some(first) = run.events.first_mut() {
                     adapt_start(first, &namespace);
