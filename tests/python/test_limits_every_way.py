@@ -218,7 +218,8 @@ FIXED = {
 def test_an_import_meets_the_limits_of_requests(limited: LimitedServer, history: list[dict], tmp_path: Path, words: str) -> None:
     events = json.loads(json.dumps(history))
     FIXED[words](events)
-    assert f"has {words}, and the limit is" in refused(import_into(limited, limited.namespace(), events, tmp_path / "history.json"))
+    answer = import_into(limited, limited.namespace(), events, tmp_path / "history.json")
+    assert answer.returncode == 1 and f"has {words}, and the limit is" in answer.stderr.splitlines()[-1]
 
 
 def test_a_history_above_the_default_length_is_imported_where_the_limit_is_raised(limited: LimitedServer, tmp_path: Path) -> None:

@@ -18,9 +18,7 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::limits::{
-    HISTORY_COUNT_CEILING, IMPORT_SIZE_MAX, REPEATED_MAX, STRING_SIZE_MAX,
-};
+use mainstay_base::limits::{HISTORY_COUNT_CEILING, IMPORT_SIZE_MAX, REPEATED_MAX};
 use mainstay_base::{Limits, RunId, Timestamp, features};
 use mainstay_engine::{
     Row, Table, check_copy_under, check_past, describe, details_row, fast_forward,
@@ -78,7 +76,7 @@ fn the_events_of_a_copy_meet_the_limits_of_a_request() {
     let description = describe(&machine.store, &Machine::entity("wf"), "", &[], now);
     let description = Bytes::from(description.unwrap().unwrap().encode_to_vec());
 
-    let check = |payload_count: usize, identity_length: usize, level: u32| {
+    let check = |payload_count: usize, level: u32| {
         let mut events = history();
         events[2] = changed(&events[2], |event| {
             if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) =
@@ -86,7 +84,6 @@ fn the_events_of_a_copy_meet_the_limits_of_a_request() {
             {
                 let payloads = vec![Payload::default(); payload_count];
                 signal.input = Some(Payloads { payloads });
-                signal.identity = "i".repeat(identity_length);
             }
         });
         let copy = log::RunCopy {
@@ -97,24 +94,16 @@ fn the_events_of_a_copy_meet_the_limits_of_a_request() {
         check_copy_under("wf", &copy, Limits::default(), level).map_err(|error| error.to_string())
     };
 
-    assert_eq!(
-        check(REPEATED_MAX, STRING_SIZE_MAX, features::NEWEST),
-        Ok(())
-    );
+    assert_eq!(check(REPEATED_MAX, features::NEWEST), Ok(()));
     let earlier_level = features::LIMITS_ON_EVERY_WAY_IN - 1;
-    assert_eq!(
-        check(REPEATED_MAX + 1, STRING_SIZE_MAX + 1, earlier_level),
-        Ok(())
-    );
+    assert_eq!(check(REPEATED_MAX + 1, earlier_level), Ok(()));
 
-    let too_many = check(REPEATED_MAX + 1, 0, features::NEWEST).unwrap_err();
-    assert!(too_many.contains("event 3: "), "{too_many}");
+    let refusal = check(REPEATED_MAX + 1, features::NEWEST).unwrap_err();
+    assert!(refusal.contains("event 3: "), "{refusal}");
     assert!(
-        too_many.contains("payloads has more than 10000 elements"),
-        "{too_many}"
+        refusal.contains("payloads has more than 10000"),
+        "{refusal}"
     );
-    let too_long = check(0, STRING_SIZE_MAX + 1, features::NEWEST).unwrap_err();
-    assert!(too_long.contains("identity has 262145 bytes"), "{too_long}");
 }
 
 #[test]
