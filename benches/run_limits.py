@@ -4,7 +4,9 @@
 
 Each limit gets a new server with one shard. One run is filled up to the ceiling, in the largest steps that requests allow. Then it
 is described, listed, reset, terminated and deleted. Meanwhile a neighbour starts a workflow every 20 ms. The exit status is 1 if the
-server's memory or the neighbour's longest start exceeds its bound. Use a release build: others check all rows of a run at each change.
+server's memory or the neighbour's longest start exceeds its bound. The last line has two ceilings that multiply, and has no bound.
+
+Use a release build: others check all rows of a run at each change.
 """
 
 import argparse
@@ -17,6 +19,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -34,8 +37,10 @@ MEMORY_MAX_MIB = 512
 NEIGHBOUR_WAIT_MAX_S = 1.0
 NEIGHBOUR_PAUSE_S = 0.02
 CALL_TIMEOUT_S = 400
-BATCH = 10_000
-"""Commands in a completion whose events stay below the transaction size."""
+MARKERS_PER_TASK = 40_000
+"""Their events stay below the transaction size."""
+DEFAULT_PENDING = 2_000
+COMBINED = "longest-ids-and-most-activities"
 HOUR = {"seconds": 3_600}
 NOBODY = {"name": "nobody"}
 
@@ -122,11 +127,12 @@ def fill_memo(client: Client, size: int) -> Run:
     return run
 
 
-def fill_ids(client: Client, length: int) -> Run:
-    """The longest workflow id, and as many pending activities with the longest ids as a run may have by default."""
+def fill_ids(client: Client, length: int, activity_count: int = DEFAULT_PENDING) -> Run:
+    """The workflow's id and those of its pending activities have this length."""
     run = Run(client, "w" * length)
-    for first in (0, 1_000):
-        run.decide([activity(str(number).ljust(length, "a")) for number in range(first, first + 1_000)])
+    for first in range(0, activity_count, 1_000):
+        numbers = range(first, min(first + 1_000, activity_count))
+        run.decide([activity(str(number).ljust(length, "a")) for number in numbers])
     return run
 
 
@@ -134,7 +140,7 @@ def fill_history(client: Client, count: int) -> Run:
     run = Run(client)
     # The reset and the termination add a few events.
     while (room := count - run.length() - 10) > 0:
-        run.decide([command("record_marker", marker_name="m")] * min(room, 4 * BATCH))
+        run.decide([command("record_marker", marker_name="m")] * min(room, MARKERS_PER_TASK))
     return run
 
 
@@ -278,11 +284,11 @@ def ceilings(server: Path, scratch: Path) -> dict[str, int]:
     return {key: int(ceiling) for key, ceiling in named}
 
 
-def measure(key: str, amount: int, limits: dict[str, int], scratch: Path) -> bool:
+def measure(key: str, fill: Callable[[Client, int], Run], amount: int, limits: dict[str, int], scratch: Path) -> bool:
     """Prints the line of one limit, and returns whether it stays within the bounds."""
     with OneShard(limits, scratch / key) as server:
         with neighbour(server.address) as waits:
-            run = FILLS[key](Client(server.address), amount)
+            run = fill(Client(server.address), amount)
             filled_cpu_s = server.cpu_s()
             use(run)
             used_cpu_s = server.cpu_s() - filled_cpu_s
@@ -298,7 +304,7 @@ def measure(key: str, amount: int, limits: dict[str, int], scratch: Path) -> boo
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", type=Path, required=True, help="the binary of Mainstay")
-    parser.add_argument("--only", nargs="+", choices=FILLS, default=list(FILLS), metavar="KEY", help="the limits to measure")
+    parser.add_argument("--only", nargs="+", choices=[*FILLS, COMBINED], default=[*FILLS, COMBINED], metavar="KEY", help="the limits to measure")
     parser.add_argument("--share", type=float, default=1, help="how much of each ceiling is filled")
     given = parser.parse_args()
     os.environ["MAINSTAY_BIN"] = str(given.server)
@@ -307,7 +313,12 @@ def main() -> None:
     print(f"{'limit':<40}{'filled':>9}{'fill CPU s':>12}{'use CPU s':>11}{'MiB':>6}{'median ms':>11}{'longest ms':>12}", flush=True)
     with tempfile.TemporaryDirectory(prefix="mainstay-run-limits-") as scratch:
         limits = ceilings(given.server, Path(scratch))
-        beyond = [key for key in given.only if not measure(key, int(limits[key] * given.share), limits, Path(scratch))]
+        amounts = {key: int(ceiling * given.share) for key, ceiling in limits.items()}
+        beyond = [key for key in FILLS if key in given.only and not measure(key, FILLS[key], amounts[key], limits, Path(scratch))]
+
+        if COMBINED in given.only:
+            fill = partial(fill_ids, activity_count=amounts["limit.numPendingActivities.error"])
+            measure(COMBINED, fill, amounts["limit.maxIDLength"], limits, Path(scratch))
 
     if beyond:
         sys.exit(f"above {MEMORY_MAX_MIB} MiB or {NEIGHBOUR_WAIT_MAX_S:g} s: {', '.join(beyond)}")
