@@ -125,11 +125,15 @@ class Container:
         return until(lambda: self.exec(*check, variables=variables), lambda ended: ended.returncode == 0, what=shlex.join(check),
                      within_s=WITHIN_S).stdout
 
+    def beside(self, *command: str | Path) -> Ended:
+        """Runs a program of this machine on the container's network."""
+        enter = ["nsenter", f"--target={self._first_process()}", "--net"]
+        return subprocess.run([*enter, *command], env={"PATH": HOST_PATH, "HOME": str(self._top.parent)}, stdin=subprocess.DEVNULL,
+                              capture_output=True, text=True, timeout=WITHIN_S, check=False)
+
     def python(self, program: Path, *words: str) -> str:
         """What a Python program of this machine prints on the container's network."""
-        enter = ["nsenter", f"--target={self._first_process()}", "--net"]
-        ended = subprocess.run([*enter, sys.executable, program, *words], env={"PATH": HOST_PATH}, capture_output=True, text=True,
-                               timeout=WITHIN_S, check=False)
+        ended = self.beside(sys.executable, program, *words)
         assert ended.returncode == 0, ended.stderr
         return ended.stdout.strip()
 

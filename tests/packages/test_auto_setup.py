@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,6 +19,7 @@ from work import RESULT
 
 WORK = Path(__file__).with_name("work.py")
 APPLICATION = Path(__file__).with_name("application.py")
+TEMPORALS_OWN = Path(sys.executable).with_name("temporal")
 DYNAMIC_FOLDER = "/etc/temporal/config/dynamicconfig"
 HEALTH = ("temporal", "operator", "cluster", "health")
 CUSTOM_FIELDS = {"CustomKeywordField": "Keyword", "CustomStringField": "Text", "CustomTextField": "Text", "CustomIntField": "Int",
@@ -203,7 +205,7 @@ def test_a_volume_keeps_workflows_and_what_an_operator_changed(run: Run, tmp_pat
 
     first.python(WORK, "127.0.0.1:7233", "begin", "order")
     first.output("temporal", "operator", "namespace", "update", "-n", "shop", "--retention", "30d")
-    first.output("tctl", "--ns", "later", "n", "re", "--rd", "5")
+    first.output("tctl", "--ns", "later", "n", "re", "-rd", "5")
     first.output("temporal", "operator", "namespace", "create", "--data", "mainstay.filterRules=elasticsearch", "chosen")
     assert (rules(first, "later"), rules(first, "chosen")) == (["postgres"], ["elasticsearch"])
     assert "120h0m0s" in described(first, "later")
@@ -268,6 +270,38 @@ def test_commands_fail_as_scripts_expect(run: Run) -> None:
         ended = server.exec(*command.split())
         assert (ended.returncode, ended.stdout) == (1, "") and said in ended.stderr, (command, ended.stderr)
     assert re.findall(r"^Name: (.*)", server.output("tctl", "namespace", "list"), re.MULTILINE) == ["default", "temporal-system"]
+
+
+def test_the_stand_in_answers_as_temporals_own_command(run: Run) -> None:
+    """Side containers of `temporalio/admin-tools` have that one, so it must work here too."""
+    for_stand_in, for_original = run(POSTGRES), run(POSTGRES)
+    for_stand_in.await_healthy(*HEALTH)
+    for_original.await_healthy(*HEALTH)
+
+    for command, code, said in [
+        ("operator cluster health", 0, "SERVING"),
+        ("operator namespace describe -n shop", 1, "Namespace shop is not found"),
+        ("operator namespace create -n shop --retention 5d", 0, "Namespace shop successfully registered"),
+        ("operator namespace create -n shop", 1, "already exists"),
+        ("operator namespace describe shop", 0, "Config.WorkflowExecutionRetentionTtl 120h0m0s"),
+        ("operator namespace update -n shop --description Sales", 0, "Namespace shop update succeeded"),
+        ("operator namespace list", 0, "NamespaceInfo.Description Sales"),
+        ("operator search-attribute create --name MirrorName --type Text", 0, "Search attributes have been added"),
+        ("operator search-attribute create --name MirrorName --type Text", 0, "Search attributes have been added"),
+        ("operator search-attribute create --name MirrorName --type Int", 1, "already exists and has different type"),
+        ("operator search-attribute create --name Total --type Word", 1, "unsupported search attribute type"),
+        ("operator search-attribute list", 0, "MirrorName Text"),
+        ("workflow list --query Unknown=1", 1, "Unknown"),
+    ]:
+        words = command.split()
+        for ended in (for_original.beside(TEMPORALS_OWN, *words), for_stand_in.exec("temporal", *words)):
+            printed = " ".join((ended.stderr if code else ended.stdout).split())
+            assert ended.returncode == code and said in printed, ended
+
+
+def test_the_default_file_can_be_named_without_a_mount(run: Run) -> None:
+    server = run({"DYNAMIC_CONFIG_FILE_PATH": "config/dynamicconfig/docker.yaml"})
+    assert server.await_healthy(*HEALTH) == "SERVING\n"
 
 
 def test_each_program_runs_and_has_its_licence(run: Run, image: Image) -> None:

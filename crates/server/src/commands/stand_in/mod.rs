@@ -26,7 +26,10 @@ pub const COMMAND: &str = "stand-in";
 pub fn run(typed: &[OsString]) -> ExitCode {
     match typed.first().and_then(|program| program.to_str()) {
         Some("temporal") => parse_and_run(typed, temporal::run, temporal::ANSWERED),
-        Some("tctl") => parse_and_run(typed, tctl::run, tctl::ANSWERED),
+        Some("tctl") => {
+            let typed: Vec<OsString> = typed.iter().map(tctl::with_two_dashes).collect();
+            parse_and_run(&typed, tctl::run, tctl::ANSWERED)
+        }
         _ => {
             tell(format_args!("mainstay: {COMMAND} needs temporal or tctl"));
             ExitCode::from(USAGE)

@@ -1,5 +1,6 @@
 //! The stand-in for `tctl`, the predecessor of `temporal`: its commands, flags and words.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
@@ -145,6 +146,17 @@ enum WorkflowCommand {
         #[arg(long, short = 'q')]
         query: Option<String>,
     },
+}
+
+/// Gives a long flag its second dash. Scripts write `-rd 3` for tctl, which clap would read as the flags `-r` and `-d`.
+pub fn with_two_dashes(word: &OsString) -> OsString {
+    let name = word.to_str().and_then(|text| text.strip_prefix('-'));
+    let is_long = |name: &&str| name.bytes().take_while(u8::is_ascii_lowercase).count() > 1;
+
+    match name.filter(is_long) {
+        Some(name) => format!("--{name}").into(),
+        None => word.clone(),
+    }
 }
 
 fn days_or_duration(text: &str) -> Result<Duration, String> {
