@@ -44,8 +44,9 @@ def first_event(client: PlainClient, run: Run) -> Message:
     return client.history(run.id)[0].workflow_execution_started_event_attributes
 
 
-def answers(client: PlainClient, runs: list[Run]) -> list[Message]:
-    return [client.call(method, execution=run.execution) for run in runs for method in ("GetWorkflowExecutionHistory", "DescribeWorkflowExecution")]
+def answers(client: PlainClient, runs: list[Run]) -> str:
+    methods = ("GetWorkflowExecutionHistory", "DescribeWorkflowExecution")
+    return "\n".join(MessageToJson(client.call(method, execution=run.execution), sort_keys=True) for run in runs for method in methods)
 
 
 async def test_replicas_of_two_releases_agree_on_runs_with_a_nexus_context(tmp_path: Path) -> None:
@@ -60,6 +61,8 @@ async def test_replicas_of_two_releases_agree_on_runs_with_a_nexus_context(tmp_p
             started = Run(new, propagated_nexus_serialization_context=CONTEXT)
             imported = import_with_context(new, address, tmp_path / "history.json")
             imported.decide(continue_as_new())
+            # The first task of a run that follows a short one is held back for a moment.
+            await eventually(lambda: imported.events("workflow_task_scheduled"))
             of_new_replica = answers(new, [started, imported])
         async with nodes.led_by(1):
             assert answers(old, [started, imported]) == of_new_replica
