@@ -100,7 +100,7 @@ async fn the_table_is_what_happens() {
             count(".OperatorService"),
             count(".ServerReflection")
         ),
-        (123, 12, 2)
+        (123, 15, 2)
     );
     assert!(count(".AdminService") >= 14 && count(".Health") == 2);
 
