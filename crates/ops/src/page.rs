@@ -42,6 +42,7 @@ Start every node with `--metrics-labels temporal`. It changes only the metrics t
 | `service_name` of `restarts` | `server` | `frontend`, `history`, `matching` and `worker` |
 
 Names that are then spelled alike share one series: their counts add up, and the age of their backlog is the greatest.
+The [image that replaces `auto-setup`](auto-setup.md) sets the flag.
 
 Alerts on workflows, activities, task queues, schedules and the API then find their series. Check the others against the
 [metrics that do not exist](#temporal-metrics-that-do-not-exist): an alert on one of those never fires, and nor does
@@ -70,6 +71,28 @@ metric_relabel_configs:
 
 Prometheus renames the colliding label to `exported_namespace`. Without a collision, or with `honor_labels`, use
 `namespace` as the source label.
+
+### Which published queries find their series
+
+Prometheus 2.42 evaluated each distinct query after the same small load on Temporal 1.28.1 (SQLite) and on three nodes with
+`--metrics-labels temporal`. The load is that of `test_metrics.py` and `test_temporal_metrics.py` in `tests/python`. A query
+counts here if it has a result, and each of its selectors that found series on Temporal finds some. The others of the third
+column ask for Temporal's internals, and the tables of this page have each. The rest have no result on Temporal either: the
+load has no such fault, or the metric is gone. `crates/ops/temporal-metrics.txt` names the sources' commits.
+
+| source | queries | with a result on Temporal | of those, here |
+|---|---|---|---|
+| temporalio/dashboards: `server-general` | 57 | 44 | 43 |
+| `frontend-service-specific` | 22 | 16 | 13 |
+| `history-service-specific` | 82 | 41 | 25 |
+| `matching-service-specific` | 34 | 22 | 7 |
+| `worker-service-specific` | 26 | 1 | 1 |
+| `advanced-visibility-specific` | 60 | 11 | 0 |
+| the six on the branch `helm` | 294 | 84 | 51 |
+| the examples in Temporal's reference of metrics | 21 | 16 | 14 |
+| tsurdilo/my-temporal-dockercompose: dashboard | 125 | 57 | 40 |
+| its alerts | 14 | 5 | 4 |
+| canonical/temporal-k8s-operator: dashboard and alerts | 58 | 44 | 41 |
 
 ## Health probes
 

@@ -38,6 +38,11 @@ const EQUATIONS: &[&str] = &[
     "persistence_errors == persistence_error_with_type",
     "#activity_start_to_close_latency == #activity_end_to_end_latency",
     "workflow_tasks_completed == complete_workflow_task_sticky_enabled_count + complete_workflow_task_sticky_disabled_count",
+    "activity_task_timeout,timeout_type=StartToClose == start_to_close_timeout,operation=TimerActiveTaskActivityTimeout",
+    "activity_task_timeout,timeout_type=Heartbeat == heartbeat_timeout,operation=TimerActiveTaskActivityTimeout",
+    "wf_too_many_pending_activities == failed_workflow_tasks,operation=RespondWorkflowTaskCompleted,failure=PendingActivitiesLimitExceeded",
+    "wf_too_many_pending_child_workflows \
+     == failed_workflow_tasks,operation=RespondWorkflowTaskCompleted,failure=PendingChildWorkflowsLimitExceeded",
     "mainstay_raft_leader == numshards_gauge + mainstay_raft_leader,group=0",
     "mainstay_raft_proposals_total == #mainstay_raft_proposal_latency_seconds + mainstay_raft_proposal_errors_total",
     "mainstay_log_fsyncs_total == #mainstay_log_batch_operations == #mainstay_log_batch_bytes == #mainstay_log_sync_latency_seconds",
@@ -62,7 +67,12 @@ const INEQUALITIES: &[&str] = &[
      <= service_requests,service_name=history,operation=RespondWorkflowTaskFailed",
     "workflow_tasks_completed + failed_workflow_tasks,operation=RespondWorkflowTaskCompleted \
      <= service_requests,service_name=history,operation=RespondWorkflowTaskCompleted",
+    "activity_cancel <= service_requests,service_name=history,operation=RespondActivityTaskCanceled \
+     + service_requests,service_name=history,operation=RequestCancelActivityExecution",
+    "activity_terminate <= service_requests,service_name=history,operation=TerminateActivityExecution \
+     + service_requests,service_name=history,operation=DeleteActivityExecution",
     "activity_timeout <= activity_task_timeout",
+    "#task_schedule_to_start_latency,task_type=Workflow <= #workflow_task_attempt <= workflow_task_attempt",
     "#activity_start_to_close_latency <= activity_success + activity_task_fail + activity_cancel",
     "#activity_schedule_to_close_latency <= activity_success + activity_fail + activity_timeout + activity_cancel",
 ];
