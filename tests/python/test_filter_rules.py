@@ -58,6 +58,18 @@ def test_the_choice_applies_to_existing_runs_and_can_be_taken_back(plain: Attrib
         assert answers() == by_default
 
 
+def test_by_default_a_whole_second_equals_all_of_its_times(server: Server) -> None:
+    plain = AttributeClient(server)
+    for name, seconds in {"before": "06.999999", "first": "07", "within": "07.5", "last": "07.999999999", "after": "08"}.items():
+        plain.start_with(name, {"Due": f"2026-01-31T09:30:{seconds}Z"})
+    second = "'2026-01-31T09:30:07+00:00'"
+    queries = [f"Due = {second}", f"Due != {second}", "Due = '2026-01-31T09:30:07.5Z'", f"Due BETWEEN {second} AND {second}"]
+
+    assert [plain.find(query) for query in queries] == ["first last within", "after before", "within", "first"]
+    choose(plain, "postgres")
+    assert [plain.find(query) for query in queries] == ["first", "after before last within", "within", "first"]
+
+
 def test_another_value_is_refused_with_the_right_ones(plain: AttributeClient, server: Server) -> None:
     other = AttributeClient(server, "other")
     for call in (lambda: choose(plain, "postgres12"),

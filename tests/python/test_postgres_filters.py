@@ -55,12 +55,13 @@ def test_filters_find_what_they_found_on_postgres(channel: grpc.Channel, name: s
     assert {query: answer for query, answer in found.items() if answer != recorded[query]} == DIFFERENCES[name]
 
 
-def test_the_default_rules_differ_only_in_texts_and_keyword_lists(channel: grpc.Channel) -> None:
+def test_the_default_rules_differ_only_in_texts_keyword_lists_and_whole_seconds(channel: grpc.Channel) -> None:
     expected = RECORDED["orders"] | DIFFERENCES["orders"]
     found = answers(channel, SUITES["orders"], {})
 
     differing = [query for query in found if found[query] != expected[query]]
-    assert [query for query in differing if not any(name in query for name in ("Name", "Tags", "TemporalChangeVersion"))] == []
+    of_other_types = {query: found[query] for query in differing if not any(name in query for name in ("Name", "Tags", "TemporalChangeVersion"))}
+    assert of_other_types == {"Due = '2026-01-31T10:30:00Z'": "b", "Due != '2026-01-31T10:30:00Z'": "a c"}
     assert (found["Name = 'orders'"], found["Name = 'ORDERS'"], found["Tags != 'gift'"]) == ("a b c d", "a b c d", "c d e f")
 
 

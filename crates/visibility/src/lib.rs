@@ -185,14 +185,14 @@ impl Query {
         grammar::parse_of_batch(filter).map(drop)
     }
 
-    /// Makes the filter follow a namespace's rules. Without this call it follows the default ones.
+    /// Makes the filter follow a namespace's rules. Without this call it compares times exactly, and otherwise follows
+    /// the default ones.
     ///
     /// # Errors
     /// The text for INVALID_ARGUMENT, if these rules cannot parse a string that is compared with a Text.
     pub fn with_rules(mut self, rules: FilterRules) -> Result<Self, String> {
-        if rules == FilterRules::Postgres {
-            let condition = self.condition.map(rules::for_postgres).transpose();
-            self.condition = condition.map_err(error_message)?;
+        if let Some(condition) = self.condition {
+            self.condition = Some(rules::apply(rules, condition).map_err(error_message)?);
         }
         Ok(self)
     }

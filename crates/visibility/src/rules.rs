@@ -1,17 +1,21 @@
-//! The rules by which a namespace's filters match. Temporal's stores disagree about Text and KeywordList, and an
+//! The rules by which a namespace's filters match. Temporal's stores disagree about Text, KeywordList and Datetime, and an
 //! application counts on the answers of the store that it was written for.
 
 use std::collections::BTreeMap;
 
-use crate::condition::Condition;
+use crate::attributes::Place;
+use crate::condition::{Comparison, Condition};
 use crate::convert::Refusal;
 use crate::literal::Literal;
 use crate::postgres_text::TextQuery;
 
+const MICROS_PER_SECOND: i64 = 1_000_000;
+
 /// Which of Temporal's stores a namespace's filters answer like.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FilterRules {
-    /// A Text is runs of letters and digits, in any case. A missing Text or KeywordList differs from every value.
+    /// A Text is runs of letters and digits, in any case. A missing Text or KeywordList differs from every value. A time
+    /// without a fraction equals all times of its second.
     #[default]
     Elasticsearch,
     /// A Text is words between spaces, with their case and punctuation. A missing Text or KeywordList is SQL's null.
@@ -51,7 +55,7 @@ impl FilterRules {
     }
 }
 
-/// Whether the rules matter to a condition: it compares a Text or a KeywordList.
+/// Whether the rules matter to a condition: it compares a Text or a KeywordList, or names a whole second.
 pub(crate) fn matter_to(condition: &Condition) -> bool {
     match condition {
         Condition::Not(inner) => matter_to(inner),
@@ -59,20 +63,54 @@ pub(crate) fn matter_to(condition: &Condition) -> bool {
         Condition::Holds { .. } | Condition::Mentions { .. } | Condition::MatchesText { .. } => {
             true
         }
-        _ => false,
+        other => as_whole_second(other).is_some(),
     }
 }
 
-/// Rewrites a condition, which the converter makes by Elasticsearch's rules, to follow those of Postgres.
-pub(crate) fn for_postgres(condition: Condition) -> Result<Condition, Refusal> {
+/// Rewrites a condition of the converter to follow `rules`.
+pub(crate) fn apply(rules: FilterRules, condition: Condition) -> Result<Condition, Refusal> {
     let each = |parts: Vec<Condition>| -> Result<Vec<Condition>, Refusal> {
-        parts.into_iter().map(for_postgres).collect()
+        parts.into_iter().map(|part| apply(rules, part)).collect()
     };
 
     Ok(match condition {
-        Condition::Not(inner) => Condition::Not(Box::new(for_postgres(*inner)?)),
+        Condition::Not(inner) => Condition::Not(Box::new(apply(rules, *inner)?)),
         Condition::And(parts) => Condition::And(each(parts)?),
         Condition::Or(parts) => Condition::Or(each(parts)?),
+        single => match rules {
+            FilterRules::Elasticsearch => as_whole_second(&single).unwrap_or(single),
+            FilterRules::Postgres => for_postgres(single)?,
+        },
+    })
+}
+
+/// The range that `=` or `!=` stands for, if it compares a search attribute with a time that has no fraction of a second.
+///
+/// Elasticsearch looks such a time up from the first to the last nanosecond of its second, and iWF counts on that.
+fn as_whole_second(condition: &Condition) -> Option<Condition> {
+    let Condition::Compare {
+        attribute,
+        comparison: comparison @ (Comparison::Equal | Comparison::NotEqual),
+        value: Literal::Time(micros),
+    } = condition
+    else {
+        return None;
+    };
+    if !matches!(attribute.place, Place::Attribute(_)) || micros % MICROS_PER_SECOND != 0 {
+        return None;
+    }
+
+    Some(Condition::Between {
+        attribute: attribute.clone(),
+        negated: *comparison == Comparison::NotEqual,
+        from: Literal::Time(*micros),
+        to: Literal::Time(micros.saturating_add(MICROS_PER_SECOND - 1)),
+    })
+}
+
+/// Rewrites a single condition on a Text or a KeywordList, which the converter makes by Elasticsearch's rules.
+fn for_postgres(condition: Condition) -> Result<Condition, Refusal> {
+    Ok(match condition {
         Condition::Holds {
             attribute,
             negated,

@@ -88,8 +88,10 @@ impl Target for Filters {
                     run_id: "r".into(),
                     ..Default::default()
                 };
-                if let Ok(on_postgres) = query.clone().with_rules(FilterRules::Postgres) {
-                    let _ = (on_postgres.matches(&row), on_postgres.plan(&mut |_, _| 1));
+                for rules in [FilterRules::Elasticsearch, FilterRules::Postgres] {
+                    if let Ok(ruled) = query.clone().with_rules(rules) {
+                        let _ = (ruled.matches(&row), ruled.plan(&mut |_, _| 1));
+                    }
                 }
                 let first = query.matches(&row);
                 if query.matches(&row) != first {

@@ -98,7 +98,7 @@ impl ListRequest {
         node: &Node<R>,
         counts: bool,
     ) -> Result<Self, Error> {
-        if !self.query_by_default_rules(counts)?.depends_on_rules() {
+        if !self.query_without_rules(counts)?.depends_on_rules() {
             return Ok(self);
         }
 
@@ -111,12 +111,12 @@ impl ListRequest {
 
     /// Parses the filter for this kind of list: as that of a count if `counts` is set, and otherwise as that of a list.
     pub(crate) fn query(&self, counts: bool) -> Result<Query, Error> {
-        self.query_by_default_rules(counts)?
+        self.query_without_rules(counts)?
             .with_rules(self.rules)
             .map_err(Error::InvalidArgument)
     }
 
-    fn query_by_default_rules(&self, counts: bool) -> Result<Query, Error> {
+    fn query_without_rules(&self, counts: bool) -> Result<Query, Error> {
         let filter = &self.filter;
         let custom = &self.namespace.search_attributes;
         let query = match self.lists {
