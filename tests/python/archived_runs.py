@@ -7,9 +7,12 @@ from pathlib import Path
 from google.protobuf.message import Message
 from plain_client import HOUR, payloads
 from support import until
+from test_archival import FLAGS as ARCHIVAL_FLAGS
 from test_archival import Shop
 from test_backups import done
 
+FLAGS = (*ARCHIVAL_FLAGS, "--dynamic-config-value", 'component.callbacks.allowedAddresses=[{"Pattern": "127.0.0.1:*", "AllowInsecure": true}]')
+"""For a server on which `close_runs` is called."""
 TEXT = {"metadata": {"encoding": b"json/plain"}, "data": b'"tea"'}
 
 
@@ -61,6 +64,18 @@ def close_runs(shop: Shop) -> dict[str, dict]:
     runs["replaced by a reset"] = work(shop, "chain")
     shop.call("ResetWorkflowExecution", workflow_execution=runs["replaced by a reset"], workflow_task_finish_event_id=4, reason="again")
     runs["reset"] = work(shop, "chain", complete_workflow_execution={})
+
+    # The next attempt waits for an hour and takes the callback over, so that is never called.
+    callback = {"nexus": {"url": f"http://{shop.server.address}/never", "header": {"tenant": "tea"}}}
+    start(shop, "retried", retry_policy={"initial_interval": HOUR}, completion_callbacks=[callback])
+    runs["retried"] = work(shop, "retried", fail_workflow_execution={"failure": {"message": "later", "application_failure_info": {}}})
+
+    runs["cancelled"] = start(shop, "unwanted")
+    shop.call("RequestCancelWorkflowExecution", workflow_execution=runs["cancelled"])
+    work(shop, "unwanted", cancel_workflow_execution={})
+
+    runs["timed out"] = start(shop, "slow", workflow_run_timeout={"nanos": 100_000_000})
+    until(lambda: describe(shop, runs["timed out"]).workflow_execution_info.HasField("close_time"))
 
     runs["delayed"] = start(shop, "later", workflow_start_delay=HOUR, workflow_run_timeout=HOUR)
     shop.call("TerminateWorkflowExecution", workflow_execution=runs["delayed"])

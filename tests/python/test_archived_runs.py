@@ -11,7 +11,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from archived_runs import archived_afterwards, backwards, close_runs, describe, pages_backwards, start
+from archived_runs import FLAGS, archived_afterwards, backwards, close_runs, describe, pages_backwards, start
 from bucket_relay import Relay
 from google.protobuf.message import Message
 from s3_servers import Bucket
@@ -20,7 +20,7 @@ from support.pages import shell
 from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionRequest, GetWorkflowExecutionHistoryReverseRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
-from test_archival import FLAGS, Shop, folder, shop  # noqa: F401
+from test_archival import Shop, folder, shop  # noqa: F401
 from test_archive import unmounted
 from test_archive_buckets import without_credentials  # noqa: F401
 from test_archive_stores import bucket, relay, store_port  # noqa: F401
@@ -152,7 +152,9 @@ def test_the_filters_of_temporals_archives(archived: Archived) -> None:
     assert archived.listed(f"(WorkflowType = 'Any') and RunId = '{archived.runs['reset']['run_id']}'") == {"reset"}
     for status in "'continued_as_new'", "'CONTINUEDASNEW'", "' ContinuedAsNew '", "'6'", "6":
         assert archived.listed(f"ExecutionStatus = {status}") == {"continued"}, status
-    assert archived.listed("ExecutionStatus='failed'AND WorkflowTypeName='Any'") == {"failed child"}
+    assert archived.listed("ExecutionStatus='failed'AND WorkflowTypeName='Any'") == {"failed child", "retried"}
+    assert archived.listed("ExecutionStatus = 'timed_out'") == {"timed out"}
+    assert archived.listed("ExecutionStatus = 'canceled'") == {"cancelled"}
 
     info = archived.described["completed"].workflow_execution_info
     assert archived.listed(f"CloseTime = {info.close_time.ToNanoseconds()}") == {"completed"}

@@ -4,12 +4,12 @@ import os
 from pathlib import Path
 
 import pytest
-from archived_runs import archived_afterwards, backwards, close_runs, describe
+from archived_runs import FLAGS, archived_afterwards, backwards, close_runs, describe
 from google.protobuf.message import Message
 from recording import level_of, version_of
 from support import Server
 from support.server import binary
-from test_archival import FLAGS, Shop
+from test_archival import Shop
 
 OLD = os.environ.get("MAINSTAY_RELEASED_BIN", "")
 ARCHIVAL_LEVEL = 4
@@ -31,6 +31,8 @@ def recorded_part(description: Message) -> Message:
         for field, _ in activity.ListFields():
             if field.name not in RECORDED_OF_ACTIVITY:
                 activity.ClearField(field.name)
+    for callback in description.callbacks:
+        callback.ClearField("state")
     return description
 
 

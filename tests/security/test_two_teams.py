@@ -275,6 +275,19 @@ def test_a_reader_sees_where_a_callback_goes_and_the_names_of_its_headers(survey
     assert callback(caller, "handler").header["nexus-operation-token"] == callback(OWNER, "handler").header["nexus-operation-token"]
 
 
+@pytest.mark.parametrize("method", ["DescribeWorkflowExecution", "GetWorkflowExecutionHistory", "GetWorkflowExecutionHistoryReverse"])
+def test_an_archived_run_is_whole_for_its_owner_redacted_for_readers_and_denied_to_the_other_team(survey: Survey, method: str) -> None:
+    def reads(*callers: Caller) -> list[Exchange]:
+        calls = (exchange for exchange in survey.of(*callers) if exchange.call and exchange.call.aim != Aim.SAME_IDS_IN_SHOP)
+        return [exchange for exchange in calls if (exchange.call.method.name, exchange.call.subject) == (method, "archived")]
+
+    memo, credential = "archived workflow: memo", "callback of an archived workflow: authorization header"
+    assert found(survey, reads(OWNER)) >= {memo, credential}
+    for reader in READERS:
+        assert found(survey, reads(reader)) & {memo, credential} == {memo}, reader
+    assert {exchange.response.code for exchange in reads(*OTHER_TEAM)} == {DENIED}
+
+
 @pytest.mark.parametrize("caller", OTHER_TEAM, ids=str)
 def test_the_other_team_is_shown_neither_the_namespace_nor_its_keys(survey: Survey, caller: Caller) -> None:
     (listed,) = responses(survey, caller, "ListNamespaces")
