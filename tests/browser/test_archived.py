@@ -1,5 +1,6 @@
 """Workflows that have moved to an object store, and a fenced cluster."""
 
+import asyncio
 import urllib.error
 import urllib.request
 import uuid
@@ -49,7 +50,7 @@ async def test_archived_workflow_is_listed_and_shown(page: Page, tmp_path: Path)
 
         for link in f"{workflow}-2", f"{workflow}/{uuid.uuid4()}":
             with pytest.raises(urllib.error.HTTPError, match="404"):
-                urllib.request.urlopen(link, timeout=20)
+                await asyncio.to_thread(urllib.request.urlopen, link, timeout=20)
 
 
 def test_fence_is_shown(page: Page, tmp_path: Path) -> None:
