@@ -21,7 +21,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import grpc
 from google.protobuf import any_pb2
@@ -44,7 +43,8 @@ COMBINED = "longest-ids-and-most-activities"
 HOUR = {"seconds": 3_600}
 NOBODY = {"name": "nobody"}
 
-Fields = dict[str, Any]
+Fields = dict[str, object]
+Task = api.PollWorkflowTaskQueueResponse
 
 
 class OneShard(Server):
@@ -62,45 +62,48 @@ class Client:
 
     def __init__(self, address: str) -> None:
         options = [("grpc.max_receive_message_length", -1), ("grpc.use_local_subchannel_pool", 1)]
-        self._stub = WorkflowServiceStub(grpc.insecure_channel(address, options))  # type: ignore[no-untyped-call]
+        self._stub = WorkflowServiceStub(grpc.insecure_channel(address, options))
 
-    def begin(self, method: str, **fields: Any) -> Any:
+    def begin(self, method: str, **fields: object) -> grpc.Future:
         request = getattr(api, f"{method}Request")(namespace="default", **fields)
         if hasattr(request, "request_id"):
             request.request_id = str(uuid.uuid4())
-        return getattr(self._stub, method).future(request, timeout=CALL_TIMEOUT_S)
+        call: grpc.Future = getattr(self._stub, method).future(request, timeout=CALL_TIMEOUT_S)
+        return call
 
-    def call(self, method: str, **fields: Any) -> Any:
-        return self.begin(method, **fields).result()
+    def call(self, method: str, **fields: object) -> None:
+        self.begin(method, **fields).result()
 
 
 class Run:
     """A workflow whose worker is this program."""
 
-    def __init__(self, client: Client, workflow_id: str = "", **start: Any) -> None:
+    def __init__(self, client: Client, workflow_id: str = "", **start: object) -> None:
         self.client = client
         self.execution = {"workflow_id": workflow_id or uuid.uuid4().hex}
         self.queue = {"name": uuid.uuid4().hex}
         client.call("StartWorkflowExecution", workflow_type={"name": "Any"}, task_queue=self.queue, workflow_task_timeout={"seconds": 120},
                     **self.execution, **start)
 
-    def take(self) -> Any:
-        return self.client.call("PollWorkflowTaskQueue", task_queue=self.queue)
+    def take(self) -> Task:
+        task: Task = self.client.begin("PollWorkflowTaskQueue", task_queue=self.queue).result()
+        return task
 
-    def answer(self, task: Any, **answer: Any) -> None:
+    def answer(self, task: Task, **answer: object) -> None:
         self.client.call("RespondWorkflowTaskCompleted", task_token=task.task_token, force_create_new_workflow_task=True, **answer)
 
     def decide(self, commands: list[Fields]) -> None:
         self.answer(self.take(), commands=commands)
 
     def length(self) -> int:
-        return int(self.client.call("DescribeWorkflowExecution", execution=self.execution).workflow_execution_info.history_length)
+        described = self.client.begin("DescribeWorkflowExecution", execution=self.execution).result()
+        return int(described.workflow_execution_info.history_length)
 
     def await_length(self, length: int) -> None:
         until(lambda: self.length() >= length, within_s=CALL_TIMEOUT_S, pause_max_s=2)
 
 
-def command(kind: str, **attributes: Any) -> Fields:
+def command(kind: str, **attributes: object) -> Fields:
     return {"command_type": f"COMMAND_TYPE_{kind.upper()}", f"{kind}_command_attributes": attributes}
 
 

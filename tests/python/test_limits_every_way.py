@@ -7,8 +7,21 @@ from pathlib import Path
 import grpc
 import pytest
 from google.protobuf.json_format import MessageToDict
-from limited_runs import (LimitedServer, Run, acceptance, activity, child, command, continue_as_new, fields, limited_server, marker, refusal, signal_to,
-                          timer)
+from limited_runs import (
+    LimitedServer,
+    Run,
+    acceptance,
+    activity,
+    child,
+    command,
+    continue_as_new,
+    fields,
+    limited_server,
+    marker,
+    refusal,
+    signal_to,
+    timer,
+)
 from plain_client import PlainClient, payloads
 from support import until
 from test_backups import done, mainstay, refused

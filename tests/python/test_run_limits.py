@@ -6,8 +6,22 @@ from pathlib import Path
 
 import grpc
 import pytest
-from limited_runs import (LimitedServer, Run, acceptance, activity, cancel, child, command, continue_as_new, fields, limited_server, marker, refusal,
-                          signal_to, timer)
+from limited_runs import (
+    LimitedServer,
+    Run,
+    acceptance,
+    activity,
+    cancel,
+    child,
+    command,
+    continue_as_new,
+    fields,
+    limited_server,
+    marker,
+    refusal,
+    signal_to,
+    timer,
+)
 from plain_client import PlainClient, payloads
 from support import Server, until
 from temporalio.api.enums.v1 import SignalExternalWorkflowExecutionFailedCause, SuggestContinueAsNewReason
