@@ -140,7 +140,7 @@ impl Channel {
         );
         refusal
             .iter()
-            .for_each(|status| errors::check_retryable(method, status, began));
+            .for_each(|status| errors::check_retryable(method, message, status, began));
         if !may_be_denied {
             self.bearer.check(&path, response.headers());
         }

@@ -1,5 +1,6 @@
 //! Which errors a server may answer with, and when.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use mainstay_base::sometimes;
@@ -19,6 +20,23 @@ const SHORT_DEADLINE: Duration = Duration::from_millis(500);
 const ACCESS_LEASE: Duration = Duration::from_secs(10);
 /// The pause between two renewals, and the time that one takes without delays.
 const RENEWAL_CYCLE: Duration = Duration::from_secs(3);
+
+thread_local! {
+    /// The namespace whose limits are so small that random calls fill its runs.
+    static SMALL_NAMESPACE: Cell<Option<&'static str>> = const { Cell::new(None) };
+}
+
+/// From now on, calls in this namespace may be told to retry because a run is full.
+pub(crate) fn expect_full_runs(namespace: &'static str) {
+    SMALL_NAMESPACE.set(Some(namespace));
+}
+
+/// Whether an encoded request to that namespace was refused because its run is full.
+fn meets_full_run(request: &[u8], status: &Status) -> bool {
+    let is_full = says(status, "history is full") || says(status, "concurrent in-flight updates");
+    let is_named = |namespace: &str| String::from_utf8_lossy(request).contains(namespace);
+    is_full && SMALL_NAMESPACE.get().is_some_and(is_named)
+}
 
 /// Whether a call may be repeated after this answer.
 ///
@@ -73,7 +91,7 @@ pub(crate) fn is_calm_since(time: Duration) -> bool {
 }
 
 /// A calm cluster asks for no retry, unless the caller's own load or workflow is the reason.
-pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
+pub(super) fn check_retryable(method: &str, request: &[u8], status: &Status, began: Duration) {
     if !is_retryable(status.code()) || !is_calm_since(began) {
         return;
     }
@@ -108,6 +126,9 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
             if method == "RespondActivityTaskCompleted" && says(status, "large results") =>
         {
             sometimes!("excuse: large results exceed their share of memory");
+        }
+        Code::ResourceExhausted if meets_full_run(request, status) => {
+            sometimes!("rare excuse: random calls fill a run with small limits");
         }
         _ if says_any(&["workflow is closing", "aborted by closing workflow"]) => {
             sometimes!("excuse: a call meets a closing workflow")

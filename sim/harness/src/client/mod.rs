@@ -38,8 +38,8 @@ use tonic::{Request, Response, Status};
 use channel::Channel;
 
 pub(crate) use credentials::Bearer;
-pub(crate) use errors::is_calm_since;
 pub use errors::passing;
+pub(crate) use errors::{expect_full_runs, is_calm_since};
 
 /// The namespace of all scenarios.
 pub const NAMESPACE: &str = "default";

@@ -9,6 +9,7 @@ use tonic::Code;
 
 use super::configuration::{has, set_limits};
 use super::episode::{Episode, NEVER, command, events, expect, items, merged};
+use crate::client::expect_full_runs;
 use crate::client::namespace::pick;
 
 const START: &str = "StartWorkflowExecution";
@@ -34,7 +35,7 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
 }
 
 /// Gives a namespace limits that random calls reach now and then. Returns them, unless the feature level has no such settings.
-pub(crate) fn impose_small_limits(namespace: &str) -> Option<RunLimits> {
+pub(crate) fn impose_small_limits(namespace: &'static str) -> Option<RunLimits> {
     if !has(features::CONFIGURED_RUN_LIMITS) {
         return None;
     }
@@ -46,6 +47,7 @@ pub(crate) fn impose_small_limits(namespace: &str) -> Option<RunLimits> {
         ..draw_limits()
     };
     configure(namespace, run);
+    expect_full_runs(namespace);
     Some(run)
 }
 
