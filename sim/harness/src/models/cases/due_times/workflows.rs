@@ -86,11 +86,16 @@ pub(super) async fn replace_timer(trial: &Trial<'_>, is_earlier: bool) -> Option
     linger().await;
 
     trial.signal("replace").await?;
+    let task = trial.take("Workflow").await?;
+    // After slow calls the task may already bring the timer's event, and then the cancellation is rightly refused.
+    (started + old).require_ahead()?;
+
     let commands = [
         command("cancel_timer", json!({"timer_id": "timer"})),
         start_timer(new),
     ];
-    let replaced = Moment::of(trial.decide(&commands)).await?;
+    let completion = trial.respond(COMPLETE_TASK, &task, json!({"commands": commands}));
+    let replaced = Moment::of(completion).await?;
     (started + old).require_ahead()?;
 
     trial.expect_task("Workflow", replaced + new).await?;
