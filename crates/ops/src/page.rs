@@ -37,7 +37,7 @@ Start every node with `--metrics-labels temporal`. It changes only the metrics t
 | `namespace` of `service_*` in the role `history` | `all` | the namespace |
 | `namespace` of `persistence_*`, `task_requests`, `task_errors`, `task_attempt` and `task_latency*` | no such label | the namespace; `all` for reads, and for writes of a whole shard |
 | `operation` of a read of a history that waits | `GetWorkflowExecutionHistory` | `PollWorkflowExecutionHistory`, so that `operation!~\"Poll.*\"` leaves out its latency |
-| `operation` of `poll_*`, `no_poller_tasks`, `syncmatch_latency` and `asyncmatch_latency` | the poll for the first, else `TaskQueueMgr` | as in Temporal 1.28 |
+| `operation` of `poll_*`, `no_poller_tasks`, `syncmatch_latency` and `asyncmatch_latency` | the name of the poll in `poll_*`, and `TaskQueueMgr` in the others | as in Temporal 1.28 |
 | buckets of times, `le` | 0.1 ms to 300 s, mostly in steps of 1, 2.5 and 5 | Temporal's defaults: 1 ms to 1,000 s, in steps of 1, 2 and 5. Sizes and counts have its buckets too |
 | `service_name` of `restarts` | `server` | `frontend`, `history`, `matching` and `worker` |
 
@@ -76,9 +76,9 @@ Prometheus renames the colliding label to `exported_namespace`. Without a collis
 
 Prometheus 2.42 evaluated each distinct query after the same small load on Temporal 1.28.1 (SQLite) and on three nodes with
 `--metrics-labels temporal`. The load is that of `test_metrics.py` and `test_temporal_metrics.py` in `tests/python`. A query
-counts here if it has a result, and each of its selectors that found series on Temporal finds some. The others of the third
-column ask for Temporal's internals, and the tables of this page have each. The rest have no result on Temporal either: the
-load has no such fault, or the metric is gone. `crates/ops/temporal-metrics.txt` names the sources' commits.
+counts here if it has a result, and each of its selectors that found series on Temporal finds some. Those that have a
+result only on Temporal ask for its internals, and the tables of this page explain each. A query has no result on Temporal
+if the load has no such fault, or if its metric or label is gone. `crates/ops/temporal-metrics.txt` names the sources' commits.
 
 | source | queries | with a result on Temporal | of those, here |
 |---|---|---|---|
