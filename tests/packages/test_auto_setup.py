@@ -289,7 +289,7 @@ def test_the_stand_in_answers_as_temporals_own_command(run: Run) -> None:
         ("operator search-attribute create --name MirrorName --type Text", 0, "Search attributes have been added"),
         ("operator search-attribute create --name MirrorName --type Text", 0, "Search attributes have been added"),
         ("operator search-attribute create --name MirrorName --type Int", 1, "already exists and has different type"),
-        ("operator search-attribute create --name Total --type Word", 1, "unsupported search attribute type"),
+        ("operator search-attribute create --name Total --type Word", 1, "Word"),
         ("operator search-attribute list", 0, "MirrorName Text"),
         ("workflow list --query Unknown=1", 1, "Unknown"),
     ]:

@@ -114,6 +114,9 @@ def test_what_earlier_releases_started_with_is_only_a_warning(tmp_path: Path) ->
     assert "is left out: the name is empty" in log and "WorkflowId=Int is left out: the name is reserved" in log
     assert "no --namespace declares app" in log
 
+    (file := tmp_path / "mainstay.toml").write_text('data-dir = "data"\nsearch-attribute = ["WorkflowId=Int"]\n')
+    assert "WorkflowId=Int is left out: the name is reserved" in done(mainstay("config", "check", file))
+
 
 def test_declarations_need_no_key_and_are_audited(tmp_path: Path) -> None:
     audit = tmp_path / "audit.jsonl"

@@ -21,7 +21,7 @@ from temporalio.worker import Worker, WorkerDeploymentConfig
 
 TESTS = Path(__file__).resolve().parents[1]
 PAGES = sorted(page.name for page in MANUAL.glob("*.md"))
-LISTINGS = {"text", "mermaid", "json", "toml", "yaml", "sql", "python", "go", "ts", "typescript", "java"}
+LISTINGS = {"text", "diff", "mermaid", "json", "toml", "yaml", "sql", "python", "go", "ts", "typescript", "java"}
 COMMAND = re.compile(r"^(\w*\$ |(sudo|mainstay|temporal|curl|docker|kubectl|helm|cargo) )", re.MULTILINE)
 
 
