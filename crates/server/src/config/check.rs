@@ -165,7 +165,15 @@ fn check_settings(
     match cli.clone().try_get_matches_from(arguments) {
         Ok(matches) => match settings(&matches) {
             Some(Err(error)) => Err(completed.located(error)),
-            _ => Ok(String::new()),
+            Some(Ok(settings)) => {
+                let mut report = String::new();
+                for warning in &settings.declared.warnings {
+                    report.push_str("\nwarning: ");
+                    report.push_str(warning);
+                }
+                Ok(report)
+            }
+            None => Ok(String::new()),
         },
         Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
             let places = completed.places(&error.to_string());
