@@ -53,6 +53,19 @@ def test_filters_find_each_item(plain: AttributeClient) -> None:
             plain.terminate("list")
 
 
+@pytest.mark.parametrize("query", ["", "ORDER BY Size"])
+def test_a_page_token_survives_as_a_string(plain: AttributeClient, query: str) -> None:
+    for size in range(3):
+        plain.start_with(f"run-{size}", {"Size": size})
+
+    first = plain.call("ListWorkflowExecutions", query=query, page_size=2)
+    assert first.next_page_token.isalnum()
+    # Earlier feature levels hand out the same token in binary.
+    for token in (first.next_page_token, bytes.fromhex(first.next_page_token.decode())):
+        rest = plain.call("ListWorkflowExecutions", query=query, next_page_token=token)
+        assert sorted(run.execution.workflow_id for run in [*first.executions, *rest.executions]) == ["run-0", "run-1", "run-2"]
+
+
 def test_a_scan_in_order_finds_a_run_whose_first_item_the_filter_excludes(plain: AttributeClient, server: Server) -> None:
     # So many index entries are not sorted, but read in their order.
     names = [f"run-{number:02}" for number in range(45)]

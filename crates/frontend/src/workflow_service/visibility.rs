@@ -8,7 +8,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     list_closed_workflow_executions_request::Filters as ClosedFilters,
     list_open_workflow_executions_request::Filters as OpenFilters, *,
 };
-use mainstay_base::{EntityKind, Timestamp};
+use mainstay_base::{EntityKind, Timestamp, features, text};
 use mainstay_calendar::rfc3339_nanos;
 use mainstay_engine::Error;
 use mainstay_node::service::{ListPage, Service};
@@ -18,6 +18,9 @@ use super::{Call, Frontend};
 use crate::status::{CallResult, invalid};
 
 const PAGE_SIZE_MAX: usize = 1_000;
+
+/// The feature level from which page tokens are text. Below it, the next page may be asked of a node that cannot read them.
+const TEXT_TOKENS_LEVEL: u32 = features::FILTER_RULES;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
     /// One page of the workflows that match a filter, in the namespace with this name.
@@ -29,15 +32,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         token: &[u8],
     ) -> CallResult<ListPage> {
         let namespace = self.namespace(namespace)?;
-        Ok(self
-            .service
-            .list(
-                namespace,
-                filter,
-                self::page_size(page_size),
-                token.to_vec(),
-            )
-            .await?)
+        let size = self::page_size(page_size);
+
+        // A binary token begins with its version, which is no hexadecimal digit.
+        let token = decode_hex(token).unwrap_or_else(|| token.to_vec());
+        let mut page = self.service.list(namespace, filter, size, token).await?;
+
+        // Temporal's tokens are JSON, so applications such as iWF pass them on as strings.
+        if self.service.feature_level() >= TEXT_TOKENS_LEVEL {
+            page.next_page_token = text::hex(&page.next_page_token).into();
+        }
+        Ok(page)
     }
 
     pub(super) async fn list_workflow_executions(
@@ -176,6 +181,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .count(EntityKind::Workflow, namespace, call.request.query)
             .await?)
     }
+}
+
+/// Decodes pairs of hexadecimal digits. `None` if there is anything else.
+fn decode_hex(digits: &[u8]) -> Option<Vec<u8>> {
+    let (pairs, []) = digits.as_chunks::<2>() else {
+        return None;
+    };
+
+    let value_of = |digit: u8| char::from(digit).to_digit(16);
+    let byte_of = |[high, low]: [u8; 2]| u8::try_from(value_of(high)? * 16 + value_of(low)?).ok();
+    pairs.iter().copied().map(byte_of).collect()
 }
 
 /// Decodes the entries of a page, for lists whose rows carry the encoded message that clients see.
