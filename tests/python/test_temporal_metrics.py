@@ -13,15 +13,14 @@ from datetime import timedelta
 
 import grpc
 import pytest
-from temporalio.api.command.v1 import Command
-from temporalio.api.enums.v1 import CommandType, WorkflowExecutionStatus, WorkflowTaskFailedCause
-from temporalio.api.workflowservice.v1 import request_response_pb2 as api
-from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
-
 from cluster.nodes import Nodes
 from cluster.partial_failures.prometheus import Prometheus
 from support import Server, free_port
 from support.waiting import until
+from temporalio.api.command.v1 import Command
+from temporalio.api.enums.v1 import CommandType, WorkflowExecutionStatus, WorkflowTaskFailedCause
+from temporalio.api.workflowservice.v1 import request_response_pb2 as api
+from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from test_backups import done, mainstay
 from test_metrics import get
 
@@ -239,7 +238,7 @@ class FewShards(Nodes):
 def test_three_nodes_count_each_end_once(tmp_path):
     nodes = FewShards(3, tmp_path)
     ports = [free_port() for _ in nodes.servers]
-    for server, port in zip(nodes.servers, ports):
+    for server, port in zip(nodes.servers, ports, strict=True):
         server._command += ["--metrics-port", str(port)]
     try:
         nodes.start()
