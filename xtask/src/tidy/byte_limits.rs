@@ -37,6 +37,7 @@ const EXEMPT: &[&str] = &[
     "engine/src/failures.rs",
     "engine/src/nexus/attempts.rs",
     "engine/src/state/early_limits.rs",
+    "engine/src/state/search_attribute_limits.rs ORDINARY_METADATA_BYTES",
     "engine/src/state/version_attributes.rs LIST_BYTES_MAX",
     "engine/src/tasks/activities/inputs.rs INLINE_BYTES_MAX",
     "engine/src/tasks/workflow_task.rs LARGE_HISTORY_BYTES",

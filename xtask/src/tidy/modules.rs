@@ -18,7 +18,7 @@ pub const CRATES: &[Crate] = &[
         name: "node",
         order: "shutdown salvage memory_audit outbox_mistakes → start → service_impl peer_server → calls → cluster jobs upkeep → leader → queues
             → backup → entities nexus → lists metadata → routing → groups → node → group_opener → state_machine → state → metrics
-            → namespace_registry peer_messages → service → config → feature_level clock damage discard_log evidence resources → shed_results",
+            → namespace_registry peer_messages → service → config → feature_level clock damage discard_log evidence resources → namespace_record shed_results",
         more: &[],
         circles: &[],
     },

@@ -249,7 +249,8 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
 fn add_declarations(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     let has_tenants = shape.level > features::FIRST && !shape.has_chaos && !has_engine_bug(shape);
     if has_tenants && one_in(prng, 2) {
-        let tenant = Tenant::draw_declared(prng, span, shape);
+        let fixed_level = (!shape.upgrades).then_some(shape.level);
+        let tenant = Tenant::draw_declared(prng, span, shape.archives, fixed_level);
         shape.tenants.push(tenant);
     }
 }

@@ -22,7 +22,6 @@ use mainstay_visibility::FilterRules;
 use super::{Kind, Tenant};
 use crate::client::namespace::{Namespace, once, succeed};
 use crate::fault::recent;
-use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
 
 pub(super) const NAMESPACE: &str = "declared";
@@ -59,12 +58,19 @@ struct Observed {
 
 impl Tenant {
     /// The tenant of declarations. It begins at once, to meet the first starts of the nodes.
-    pub fn draw_declared(prng: &mut Prng, span: Duration, shape: &Shape) -> Self {
+    ///
+    /// `fixed_level` is the feature level of the whole run, or None if an upgrade raises it.
+    pub fn draw_declared(
+        prng: &mut Prng,
+        span: Duration,
+        may_be_held: bool,
+        fixed_level: Option<u32>,
+    ) -> Self {
         let declared = Declared {
             changes_at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
             until: span + Duration::from_secs(5),
-            may_be_held: shape.archives,
-            has_filter_rules: (!shape.upgrades).then_some(shape.level >= features::FILTER_RULES),
+            may_be_held,
+            has_filter_rules: fixed_level.map(|level| level >= features::FILTER_RULES),
         };
         Self {
             at: Duration::ZERO,
