@@ -8,13 +8,16 @@ import json
 import re
 import uuid
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
+from pathlib import Path
 
 import grpc
 import pytest
 from cluster.nodes import Nodes
 from cluster.partial_failures.prometheus import Prometheus
+from google.protobuf.message import Message
 from support import Server, free_port
 from support.waiting import until
 from temporalio.api.command.v1 import Command
@@ -31,7 +34,7 @@ QUEUE = "night-jobs"
 class Scrape:
     """The samples of one or more servers."""
 
-    def __init__(self, *ports: int):
+    def __init__(self, *ports: int) -> None:
         self.samples = []
         for port in ports:
             status, text = get(port, "/metrics")
@@ -57,15 +60,15 @@ class Scrape:
 class Script:
     """The calls of a client and of a worker."""
 
-    def __init__(self, channel: grpc.Channel):
+    def __init__(self, channel: grpc.Channel) -> None:
         self._stub = WorkflowServiceStub(channel)
         self.namespace = "default"
 
-    def call(self, method: str, **fields):
+    def call(self, method: str, **fields: object) -> Message:
         request = getattr(api, f"{method}Request")(namespace=self.namespace, **fields)
         return getattr(self._stub, method)(request, timeout=30)
 
-    def start(self, queue: str = QUEUE, workflow_type: str = "Nightly", **options) -> dict:
+    def start(self, queue: str = QUEUE, workflow_type: str = "Nightly", **options: object) -> dict:
         execution = {"workflow_id": str(uuid.uuid4())}
         self.call("StartWorkflowExecution", **execution, request_id=str(uuid.uuid4()), workflow_type={"name": workflow_type},
                   task_queue={"name": queue}, **{"workflow_task_timeout": MINUTE, **options})
@@ -88,16 +91,16 @@ class Script:
 
 
 @contextmanager
-def script_at(address: str):
+def script_at(address: str) -> Iterator[Script]:
     with grpc.insecure_channel(address, [("grpc.use_local_subchannel_pool", 1)]) as channel:
         yield Script(channel)
 
 
-def command(kind: str, **attributes) -> Command:
+def command(kind: str, **attributes: object) -> Command:
     return Command(command_type=CommandType.Value(f"COMMAND_TYPE_{kind.upper()}"), **{f"{kind}_command_attributes": attributes})
 
 
-def schedule(name: str, attempts: int = 1, **options) -> Command:
+def schedule(name: str, attempts: int = 1, **options: object) -> Command:
     retries = {"maximum_attempts": attempts, "initial_interval": timedelta(milliseconds=10)}
     options = {"start_to_close_timeout": MINUTE, "task_queue": {"name": QUEUE}, **options}
     return command("schedule_activity_task", activity_id=name, activity_type={"name": name}, retry_policy=retries, **options)
@@ -195,14 +198,14 @@ def check_counts(scrape: Scrape, queue: str) -> None:
 
 
 @contextmanager
-def measured(*flags: str):
+def measured(*flags: str) -> Iterator[tuple[Script, int]]:
     """A server, its script and its metrics port."""
     port = free_port()
     with Server("--metrics-port", str(port), *flags) as server, script_at(server.address) as script:
         yield script, port
 
 
-def test_each_end_is_counted_once_and_not_again_after_a_crash(tmp_path):
+def test_each_end_is_counted_once_and_not_again_after_a_crash(tmp_path: Path) -> None:
     port = free_port()
     with Server("--metrics-port", str(port), data_dir=tmp_path / "data") as server:
         with script_at(server.address) as script:
@@ -235,7 +238,7 @@ class FewShards(Nodes):
     variables = (("MAINSTAY_SHARDS", "3"), ("MAINSTAY_METRICS_LABELS", "temporal"))
 
 
-def test_three_nodes_count_each_end_once(tmp_path):
+def test_three_nodes_count_each_end_once(tmp_path: Path) -> None:
     nodes = FewShards(3, tmp_path)
     ports = [free_port() for _ in nodes.servers]
     for server, port in zip(nodes.servers, ports, strict=True):
@@ -268,7 +271,7 @@ ALERTS = {
 }
 
 
-def test_a_real_prometheus_fires_alerts_that_were_written_for_temporal(tmp_path):
+def test_a_real_prometheus_fires_alerts_that_were_written_for_temporal(tmp_path: Path) -> None:
     prometheus = Prometheus(tmp_path)
     rules = tmp_path / "rules.yml"
     alerts = [{"alert": name, "expr": query, "labels": {"severity": "critical"}} for name, query in ALERTS.items()]
@@ -286,7 +289,7 @@ def test_a_real_prometheus_fires_alerts_that_were_written_for_temporal(tmp_path)
         until(prometheus.has_fired, lambda fired: fired == set(ALERTS))
 
 
-def test_names_that_temporal_spells_alike_share_their_series():
+def test_names_that_temporal_spells_alike_share_their_series() -> None:
     with measured("--metrics-labels", "temporal") as (script, port):
         first, *others = [script.start(queue, "Night.ly") for queue in ("größe-1", "gr__e_1", "gr__e 1")]
         of_queue = {"taskqueue": "gr__e_1", "task_type": "Workflow"}
@@ -308,7 +311,7 @@ def test_names_that_temporal_spells_alike_share_their_series():
     ("mainstay", {"GetWorkflowExecutionHistory": 3}, "PollWorkflowTaskQueue", "TaskQueueMgr"),
     ("temporal", {"GetWorkflowExecutionHistory": 1, "PollWorkflowExecutionHistory": 2}, "TaskQueueMgr", "PollWorkflowTaskQueue"),
 ])
-def test_each_style_has_its_operations(style, reads, poll, late_match):
+def test_each_style_has_its_operations(style: str, reads: dict[str, int], poll: str, late_match: str) -> None:
     with measured("--metrics-labels", style) as (script, port):
         execution = script.start()
         script.workflow_task()
@@ -322,7 +325,7 @@ def test_each_style_has_its_operations(style, reads, poll, late_match):
         assert scrape.by("operation", "asyncmatch_latency_count") == {late_match: 1}
 
 
-def test_many_task_queues_do_not_take_the_labels_of_types():
+def test_many_task_queues_do_not_take_the_labels_of_types() -> None:
     with measured() as (script, port):
         for number in range(210):
             script.terminate(script.start(f"worker-{number}"))
@@ -335,7 +338,7 @@ def test_many_task_queues_do_not_take_the_labels_of_types():
         assert scrape.by("workflowType", "workflow_schedule_to_close_latency_count") == {"Nightly": 210, "Late": 1}
 
 
-def test_the_series_of_activities_stop_growing():
+def test_the_series_of_activities_stop_growing() -> None:
     with measured() as (script, port):
         def end_activity(name: str, queue: str = QUEUE) -> None:
             script.call("StartActivityExecution", activity_id=name, activity_type={"name": name}, task_queue={"name": queue},
@@ -353,7 +356,7 @@ def test_the_series_of_activities_stop_growing():
         assert scrape.sum("activity_schedule_to_close_latency_count") == 311
 
 
-def test_the_series_of_namespaces_stop_growing():
+def test_the_series_of_namespaces_stop_growing() -> None:
     with measured("--metrics-labels", "temporal") as (script, port):
         for number in range(105):
             script.namespace = f"team-{number}"
@@ -368,7 +371,7 @@ def test_the_series_of_namespaces_stop_growing():
         assert scrape.sum("persistence_requests", **created, namespace="team_0") == 1
 
 
-def test_standalone_activities_are_counted():
+def test_standalone_activities_are_counted() -> None:
     with measured() as (script, port):
         def start(name: str) -> None:
             script.call("StartActivityExecution", activity_id=name, activity_type={"name": name}, task_queue={"name": QUEUE},
@@ -390,7 +393,7 @@ def test_standalone_activities_are_counted():
         assert scrape.sum("task_schedule_to_start_latency_count", task_type="Activity") == 2
 
 
-def test_a_limit_of_pending_work_has_its_counter():
+def test_a_limit_of_pending_work_has_its_counter() -> None:
     with measured() as (script, port):
         script.start()
         with pytest.raises(grpc.RpcError):
@@ -401,7 +404,7 @@ def test_a_limit_of_pending_work_has_its_counter():
         assert scrape.by("failure", "failed_workflow_tasks") == {"PendingActivitiesLimitExceeded": 1}
 
 
-def test_a_migration_does_not_count_old_failures_again():
+def test_a_migration_does_not_count_old_failures_again() -> None:
     port = free_port()
     with Server() as source, script_at(source.address) as script, Server("--metrics-port", str(port)) as target:
         execution = script.start()
