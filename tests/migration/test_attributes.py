@@ -73,6 +73,8 @@ async def test_the_command_says_which_rules_fit_the_source(tmp_path: Path) -> No
             rules, warning = await advice(store)
             assert rules == "postgres" and warning.endswith("--namespace default --data mainstay.filterRules=postgres")
 
+        # The target takes the choice while it is held.
+        await Command(source.address, target.address)("--prepare")
         AttributeClient(target).call("UpdateNamespace", update_info={"data": {"mainstay.filterRules": "postgres"}})
         assert await advice("postgres12") == ("postgres", "")
 
