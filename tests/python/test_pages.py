@@ -81,6 +81,7 @@ def terminal(tmp_path: Path, new_server: Server) -> Iterator[Shell]:
 def test_list_filters(terminal: Shell) -> None:
     with Page("list-filters.md") as page:
         assert re.search(r"(?s)Running +order-1.*Running +order-1.*Total: 1", terminal.run(page.take()))
+        assert "update succeeded" in terminal.run(page.take())
         assert re.search(r"(?s)index.*WorkflowType.*order-1,", terminal.run(page.take()))
 
 
