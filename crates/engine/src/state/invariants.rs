@@ -6,6 +6,7 @@
 use mainstay_api::record::{ActivityRecord, RunRecord};
 use mainstay_api::wire::NamedMessage;
 use mainstay_base::RunId;
+use mainstay_base::limits::PENDING_MAX;
 
 use crate::state::run::Run;
 use crate::state::store::{Row, Table};
@@ -180,9 +181,24 @@ fn counters_equal_rows(tx: &Transaction<'_>, run: &Run) -> bool {
         (Table::Callback, record.callback_count),
     ];
 
+    // A run is saved for each answer to one of its messages, so the scans cost the square of these two counts. Only a raised
+    // limit allows so many, and then the scans would hold up the shard for seconds.
+    let is_too_costly = |table| match table {
+        Table::Child => record.child_count > PENDING_MAX as i64,
+        Table::External => {
+            record
+                .external_signal_count
+                .max(record.external_cancel_count)
+                > PENDING_MAX as i64
+        }
+        _ => false,
+    };
+
     counters.into_iter().all(|(table, count)| {
-        tx.scan(table, run.id)
-            .map_or(true, |rows| rows.len() as i64 == count)
+        is_too_costly(table)
+            || tx
+                .scan(table, run.id)
+                .map_or(true, |rows| rows.len() as i64 == count)
     })
 }
 
