@@ -1,6 +1,6 @@
 #!/bin/bash
 # The entrypoint of the image that replaces temporalio/auto-setup. It translates that image's variables into Mainstay's,
-# says what it does with each, and becomes the server. A MAINSTAY_ variable that is set already wins.
+# says what it does with each, and becomes the server. Mainstay's own variables and file win.
 #
 # Values of variables may be passwords, so only their names are printed.
 
@@ -12,6 +12,9 @@ readonly CUSTOM_ATTRIBUTES=(
     CustomDatetimeField=Datetime CustomDoubleField=Double CustomBoolField=Bool
 )
 
+# Its keys are the variables that would replace a setting of the file that MAINSTAY_CONFIG names.
+declare -A in_file=()
+
 say() {
     echo "mainstay-auto-setup: $*" >&2
 }
@@ -21,13 +24,28 @@ fail() {
     exit 1
 }
 
-# Sets a variable of Mainstay's, unless it has a value.
+# Fills `in_file`. A variable wins over the file, so the image must set none of those. The server reports mistakes in the file.
+read_settings_file() {
+    local name rest
+    [[ -n ${MAINSTAY_CONFIG:-} ]] || return 0
+
+    while read -r name rest; do
+        [[ $rest =~ ,\ line\ [0-9]+$ ]] || continue
+        name=${name//[.-]/_}
+        in_file[MAINSTAY_${name^^}]=true
+    done < <(mainstay config show 2>/dev/null)
+}
+
+# Sets a variable of Mainstay's, unless it or the file has a value.
 set_default() {
-    [[ -n ${!1:-} ]] || export "$1=$2"
+    [[ -n ${!1:-}${in_file[$1]:-} ]] || export "$1=$2"
 }
 
 # Puts an item in front of a list of Mainstay's, where later items override it.
 prepend() {
+    if [[ -n ${in_file[$1]:-} ]]; then
+        fail "this image would replace a list in $MAINSTAY_CONFIG; move it to the variable $1, to which the image adds its items"
+    fi
     export "$1=$2${!1:+,${!1}}"
 }
 
@@ -208,6 +226,7 @@ warn_of_old_database() {
 start_server() {
     check_variables
     check_services
+    read_settings_file
     set_addresses
     set_plaintext
     set_log_level
