@@ -23,3 +23,4 @@ mod removal;
 mod repetitions;
 mod replicas;
 mod splits;
+mod update_races;

@@ -101,6 +101,7 @@ async fn take(node: &Host, namespace: &Namespace) -> WorkflowTask {
 async fn workers_go_on_while_starts_are_rejected_and_namespaces_share() {
     let state = Faulty {
         hidden: Default::default(),
+        hold_up: Default::default(),
         disk: Arc::<MemoryState>::default(),
         damage: Damage::default(),
         row_takes: ROW_TAKES,

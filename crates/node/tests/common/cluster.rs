@@ -23,7 +23,7 @@ use mainstay_node::{
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_storage::{MemoryLog, MemoryState, StateStore};
 
-use super::faulty::{Damage, Faulty, Hidden};
+use super::faulty::{Damage, Faulty, Hidden, HoldUp};
 use super::host::{self, Rt};
 
 pub(crate) const WAIT: Duration = Duration::from_secs(20);
@@ -148,6 +148,7 @@ impl Cluster {
             disk: host.state.clone(),
             damage: host.damage.clone(),
             hidden: host.hidden.clone(),
+            hold_up: HoldUp::default(),
             row_takes: self.row_takes,
         };
         let stores = Stores {

@@ -1,6 +1,8 @@
-//! A store in which some rows are damaged until they are overwritten, or hidden from scans, or that is slow.
+//! A store in which some rows are damaged until they are overwritten, or hidden from scans, or that is slow, or
+//! that holds up a reader.
 
 use std::sync::{Arc, Mutex};
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,11 +60,42 @@ impl Hidden {
     }
 }
 
+/// Holds up a thread just after it has read a row, as the loss of its core would.
+#[derive(Clone, Default)]
+pub struct HoldUp(Arc<Mutex<Option<AwaitedRead>>>);
+
+struct AwaitedRead {
+    reader: ThreadId,
+    key_end: Vec<u8>,
+    meanwhile: Box<dyn FnOnce() + Send>,
+}
+
+impl HoldUp {
+    /// When the calling thread next reads a key that ends so, `meanwhile` runs before it gets the value.
+    pub fn after_read(&self, key_end: &[u8], meanwhile: impl FnOnce() + Send + 'static) {
+        *lock(&self.0) = Some(AwaitedRead {
+            reader: thread::current().id(),
+            key_end: key_end.to_vec(),
+            meanwhile: Box::new(meanwhile),
+        });
+    }
+
+    fn note_read(&self, key: &[u8]) {
+        let awaited = lock(&self.0).take_if(|awaited| {
+            awaited.reader == thread::current().id() && key.ends_with(&awaited.key_end)
+        });
+        if let Some(awaited) = awaited {
+            (awaited.meanwhile)();
+        }
+    }
+}
+
 /// The store with the rows.
 pub struct Faulty {
     pub disk: Arc<MemoryState>,
     pub damage: Damage,
     pub hidden: Hidden,
+    pub hold_up: HoldUp,
     /// How long writing a row takes. With that a node is slow on every machine.
     pub row_takes: Duration,
 }
@@ -90,7 +123,9 @@ impl StateView for FaultyView<'_> {
 
 impl StateView for Faulty {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.view().get(key)
+        let value = self.view().get(key);
+        self.hold_up.note_read(key);
+        value
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
@@ -104,7 +139,7 @@ impl StateView for Faulty {
 
 impl StateStore for Faulty {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        std::thread::sleep(self.row_takes * u32::try_from(batch.ops().len()).unwrap_or(u32::MAX));
+        thread::sleep(self.row_takes * u32::try_from(batch.ops().len()).unwrap_or(u32::MAX));
         self.damage.repair(&batch);
         self.disk.write(batch)
     }
