@@ -362,10 +362,7 @@ impl Shard {
         // shard's level.
         let level_effect = level::raise(&mut pass.overlay, &mut pass.level, self.newest, &entry)?;
         sometimes!(level_effect.is_some(), "shard: feature level raised");
-        let entry = Entry {
-            version: pass.level,
-            ..entry
-        };
+        let entry = level::lifted(entry, pass.level);
 
         let mut outcome = match op_of(&entry) {
             // The leader's verdict lists the entries that it has discarded. This replica must have discarded the same

@@ -3,9 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstay_api::log::{Command, Entry, PutNamespace, RaiseLevel, StartWorkflow, command::Op};
+use mainstay_api::log::{
+    Command, CompleteWorkflowTask, Entry, PutNamespace, RaiseLevel, StartWorkflow, command::Op,
+};
 use mainstay_api::record::NamespaceRecord;
-use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
+use mainstay_api::temporal::command::v1 as commands;
+use mainstay_api::temporal::common::v1::{Payload, SearchAttributes};
+use mainstay_api::temporal::enums::v1::CommandType;
+use mainstay_api::temporal::workflowservice::v1::{
+    RespondWorkflowTaskCompletedRequest, StartWorkflowExecutionRequest,
+};
 use mainstay_base::features;
 use mainstay_engine::Error;
 use mainstay_shard::{Effect, EntryOutcome, Shard};
@@ -104,6 +111,63 @@ fn entries_of_leaders_that_have_not_heard_of_it_are_applied_at_the_level_of_the_
         digest(&[namespace(0), start(0)]),
         digest(&[namespace(1), start(1)])
     );
+}
+
+/// An upsert of a search attribute that is larger than the default limit.
+fn large_upsert() -> commands::Command {
+    let value = Payload {
+        metadata: [("encoding".into(), "json/plain".into())].into(),
+        data: format!("\"{}\"", "x".repeat(3_000)).into(),
+        ..Payload::default()
+    };
+    let indexed_fields = [("BatcherUser".into(), value)].into();
+    let upsert = commands::UpsertWorkflowSearchAttributesCommandAttributes {
+        search_attributes: Some(SearchAttributes { indexed_fields }),
+    };
+    commands::Command {
+        command_type: CommandType::UpsertWorkflowSearchAttributes as i32,
+        attributes: Some(
+            commands::command::Attributes::UpsertWorkflowSearchAttributesCommandAttributes(upsert),
+        ),
+        ..commands::Command::default()
+    }
+}
+
+#[test]
+fn an_entry_that_could_not_carry_the_limits_of_attributes_is_not_held_to_their_defaults() {
+    let level = features::LIMITS_ON_EVERY_WAY_IN;
+    let refusal_if_stamped = |version| {
+        let shard = shard(features::NEWEST);
+        let request = Some(StartWorkflowExecutionRequest {
+            request_id: "r".into(),
+            request_eager_execution: true,
+            ..StartWorkflowExecutionRequest::default()
+        });
+        let start = entry(
+            level,
+            "w",
+            Some(Op::StartWorkflow(StartWorkflow { request })),
+        );
+        let mut applied = apply(&shard, &[namespace(level), start]).expect("applies");
+        let started = applied.remove(1).reply.expect("starts");
+
+        let completion = Op::CompleteWorkflowTask(CompleteWorkflowTask {
+            token: started.eager_workflow_task.expect("is eager").token,
+            request: Some(RespondWorkflowTaskCompletedRequest {
+                commands: vec![large_upsert()],
+                ..RespondWorkflowTaskCompletedRequest::default()
+            }),
+            ..CompleteWorkflowTask::default()
+        });
+        let entries = [(3, entry(version, "w", Some(completion)))];
+        let applied = shard.apply(&entries, Bytes::from_static(b"mark"));
+        let answer = applied.expect("applies").remove(0).reply;
+        answer.err().map(|error| error.to_string())
+    };
+
+    assert_eq!(refusal_if_stamped(level - 1), None);
+    let refusal = refusal_if_stamped(level).expect("is refused");
+    assert!(refusal.contains("exceeds size limit 2048"), "{refusal}");
 }
 
 #[test]
