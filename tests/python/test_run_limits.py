@@ -180,6 +180,17 @@ def test_continue_as_new_is_suggested_at_nine_tenths_of_the_updates(limited: Lim
     run.decide(continue_as_new())
 
 
+@pytest.mark.parametrize("lowered", [{"limit.historyCount.error": 8}, {"limit.historySize.error": 5_000}])
+def test_a_lowered_history_limit_spares_a_run_that_waits_for_its_first_task(limited: LimitedServer, lowered: dict[str, int]) -> None:
+    run = Run(limited.namespace(), input=payloads(10_000))
+    for _ in range(10):
+        run.signal()
+
+    limited.set(run.client.namespace, lowered)
+    run.decide()
+    assert run.status() == "RUNNING"
+
+
 def complete(run: Run) -> None:
     run.decide(command("complete_workflow_execution"))
     assert run.status() == "COMPLETED"

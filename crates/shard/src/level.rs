@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use mainstay_api::log::{
-    ActivityTarget, Command, DeliverMessages, Entry, activity_target::Target, command::Op,
-    put_access,
+    ActivityTarget, Command, ConfiguredLimits, DeliverMessages, Entry, activity_target::Target,
+    command::Op, put_access,
 };
 use mainstay_api::operations::OpSpec;
 use mainstay_api::record::entity_message::Body;
@@ -367,6 +367,24 @@ fn drop_versions(command: &mut Command) {
         }
         _ => {}
     }
+}
+
+/// The entry as it is applied at the shard's `level`, which may be above the one with which it was stamped.
+pub(crate) fn lifted(mut entry: Entry, level: u32) -> Entry {
+    // An entry of an earlier level cannot say that an operator has raised the limits of search attributes. Their defaults
+    // would terminate a run that is within its limits, so this entry has none, as at its own level.
+    let lacks_limits = entry.version < features::CONFIGURED_RUN_LIMITS;
+    if lacks_limits && level >= features::LIMITS_ON_EVERY_WAY_IN {
+        entry.configured_limits = Some(ConfiguredLimits {
+            attribute_count: u32::MAX,
+            attribute_size: u32::MAX,
+            attributes_size: u32::MAX,
+            ..ConfiguredLimits::default()
+        });
+    }
+
+    entry.version = level;
+    entry
 }
 
 /// Raises the shard's level to the entry's, if that is higher, before the entry is applied.

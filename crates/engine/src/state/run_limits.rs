@@ -77,11 +77,10 @@ impl HistoryLimits {
     }
 
     /// The limits that apply to a run. If one was lowered to less than the run has, the run keeps the limit under which it
-    /// completed its last workflow task. Otherwise a change of the settings would terminate it.
+    /// began or completed its last workflow task. Otherwise a change of the settings would terminate it.
     pub(crate) fn of(tx: &Transaction<'_>, record: &RunRecord) -> Self {
         let mut limits = Self::configured(tx);
-        let has_completed_task = record.last_completed_started_event_id != 0;
-        if !has_completed_task || !tx.has(features::LIMITS_ON_EVERY_WAY_IN) {
+        if !tx.has(features::LIMITS_ON_EVERY_WAY_IN) {
             return limits;
         }
 

@@ -33,6 +33,7 @@ use crate::state::inherited_version;
 use crate::state::invariants;
 use crate::state::requests::{self, Kind};
 use crate::state::run::Run;
+use crate::state::run_limits::HistoryLimits;
 use crate::state::run_timers::{arm_run_timer, end_backoff, timer};
 use crate::state::store::{Fault, Row, Table};
 use crate::state::transaction::{Transaction, decode, numbered};
@@ -101,10 +102,12 @@ pub(crate) fn create(tx: &mut Transaction<'_>, new: NewRun) -> Run {
         None
     };
 
-    let record = RunRecord {
+    let mut record = RunRecord {
         clock: run_clock::begun(&attributes, now),
         ..record_of(id, &attributes, now, backoff)
     };
+    HistoryLimits::configured(tx).store(tx, &mut record);
+
     let mut details = details_of(tx, id, &attributes);
     details.start_request_id = request_id.clone();
     details.user_metadata = user_metadata.clone();
