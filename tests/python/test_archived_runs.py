@@ -3,6 +3,8 @@
 import json
 import shutil
 import threading
+import urllib.error
+import urllib.request
 import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -221,6 +223,21 @@ def test_a_directory_that_is_not_mounted_is_unavailable(archived: Archived) -> N
         for method in READS:
             error = failure(archived.shop, method, execution=archived.runs["completed"])
             assert error.code() == grpc.StatusCode.UNAVAILABLE and "mounted" in error.details()
+
+
+def test_the_web_ui_says_when_archived_runs_could_not_be_searched(folder: Path, tmp_path: Path) -> None:  # noqa: F811
+    port = free_port()
+    with Server(*FLAGS, "--ui-port", str(port), log=tmp_path / "log", headless=False) as server:
+        client = Shop(server)
+        client.enable(folder)
+        client.close("order")
+        assert client.archived() == ["order"]
+        shutil.copy(next(folder.rglob("*.histories")), next(folder.rglob("*.rows")))
+
+        with pytest.raises(urllib.error.HTTPError) as raised:
+            urllib.request.urlopen(f"http://127.0.0.1:{port}/namespaces/shop/workflows/order", timeout=30)
+        with raised.value as response:
+            assert response.code == 404 and "is damaged" in response.read().decode()
 
 
 def test_a_bucket_that_fails_or_hangs_is_unavailable(bucket: Bucket, relay: Relay, shop: Shop) -> None:  # noqa: F811

@@ -168,8 +168,8 @@ pub async fn latest(
     let mut run_ref = RunRef::from((namespace, workflow, String::new()));
     let described = match run_ref.describe(&ui).await {
         Err(missing) if missing.status == StatusCode::NOT_FOUND => {
-            let address = run_ref.latest_archived_address(&ui).await?;
-            return Ok(Redirect::to(&address.ok_or(missing)?));
+            let address = run_ref.latest_archived_address(&ui, missing).await?;
+            return Ok(Redirect::to(&address));
         }
         described => described?,
     };

@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use mainstay_api::temporal::workflowservice::v1::{
     DescribeWorkflowExecutionResponse, ListArchivedWorkflowExecutionsRequest,
 };
+use tonic::Code;
 
 use super::RunRef;
 use crate::api::with_timeout;
@@ -40,8 +41,13 @@ impl RunRef {
     }
 
     /// Where a link without a run id leads once the cluster has no run of the workflow: to the archived run that
-    /// closed last, or to the list if its first page does not decide. `None` if no run is archived.
-    pub(super) async fn latest_archived_address(&self, ui: &Ui) -> Result<Option<String>, Problem> {
+    /// closed last, or to the list if its first page does not decide. Fails with `missing`, the cluster's answer, if no
+    /// archived run is found.
+    pub(super) async fn latest_archived_address(
+        &self,
+        ui: &Ui,
+        missing: Problem,
+    ) -> Result<String, Problem> {
         let filter = query::equals("WorkflowId", &self.workflow_id);
         let request = ListArchivedWorkflowExecutionsRequest {
             namespace: self.namespace.clone(),
@@ -57,13 +63,14 @@ impl RunRef {
         .await
         {
             // The namespace or the cluster has no archival.
-            Err(problem)
-                if matches!(
-                    problem.code,
-                    Some(tonic::Code::InvalidArgument | tonic::Code::FailedPrecondition)
-                ) =>
-            {
-                return Ok(None);
+            Err(problem) if problem.code == Some(Code::InvalidArgument) => return Err(missing),
+            // Archival was stopped, or an object is damaged or in a cold tier. The workflow may be there all the same.
+            Err(problem) if problem.code == Some(Code::FailedPrecondition) => {
+                let message = format!(
+                    "{}. Archived runs could not be searched: {}",
+                    missing.message, problem.message
+                );
+                return Err(Problem { message, ..missing });
             }
             page => page?,
         };
@@ -74,13 +81,11 @@ impl RunRef {
             .first()
             .and_then(|info| info.execution.as_ref())
         {
-            return Ok(Some(links.run(&run.workflow_id, &run.run_id)));
+            return Ok(links.run(&run.workflow_id, &run.run_id));
         }
         if page.next_page_token.is_empty() {
-            return Ok(None);
+            return Err(missing);
         }
-        Ok(Some(
-            links.page("archived") + &parameters(&[("query", &filter)]),
-        ))
+        Ok(links.page("archived") + &parameters(&[("query", &filter)]))
     }
 }
