@@ -66,6 +66,7 @@ def test_by_default_a_whole_second_equals_all_of_its_times(server: Server) -> No
     queries = [f"Due = {second}", f"Due != {second}", "Due = '2026-01-31T09:30:07.5Z'", f"Due BETWEEN {second} AND {second}"]
 
     assert [plain.find(query) for query in queries] == ["first last within", "after before", "within", "first"]
+    assert plain.find(f"Due IN ({second})") == "first"
     choose(plain, "postgres")
     assert [plain.find(query) for query in queries] == ["first", "after before last within", "within", "first"]
 
