@@ -37,8 +37,8 @@ const PACKAGE: &str = "temporal.api.update.v1.";
 
 /// The decoded body of a protocol message.
 enum Body {
-    Acceptance(Acceptance),
-    Rejection(UpdateRejection),
+    Acceptance(Box<Acceptance>),
+    Rejection(Box<UpdateRejection>),
     Response(Response),
 }
 
@@ -139,7 +139,7 @@ fn apply_message(completion: &mut Completion<'_, '_>, message: &Message) -> Comm
             } else {
                 None
             };
-            accept(completion, id, acceptance, request, record);
+            accept(completion, id, *acceptance, request, record);
         }
         // The leader has forgotten the update, but the worker's message quotes its request.
         (Body::Acceptance(mut acceptance), State::Unknown)
@@ -147,7 +147,13 @@ fn apply_message(completion: &mut Completion<'_, '_>, message: &Message) -> Comm
         {
             check_room_for_update(completion)?;
             let request = acceptance.accepted_request.take();
-            accept(completion, id, acceptance, request, UpdateRecord::default());
+            accept(
+                completion,
+                id,
+                *acceptance,
+                request,
+                UpdateRecord::default(),
+            );
         }
 
         (Body::Response(response), State::Accepted(record)) => {
@@ -227,8 +233,12 @@ fn decode_body(tx: &Transaction<'_>, message: &Message) -> CommandResult<Body> {
 
     let value = encoded.value.as_slice();
     let decoded = match type_name.strip_prefix(PACKAGE) {
-        Some("Acceptance") => decode_at_level(tx, value).map(Body::Acceptance),
-        Some("Rejection") => decode_at_level(tx, value).map(Body::Rejection),
+        Some("Acceptance") => decode_at_level(tx, value)
+            .map(Box::new)
+            .map(Body::Acceptance),
+        Some("Rejection") => decode_at_level(tx, value)
+            .map(Box::new)
+            .map(Body::Rejection),
         Some("Response") => Response::decode(value).map(Body::Response),
         _ => return bad(format!("unsupported protocol message {type_name}")),
     };

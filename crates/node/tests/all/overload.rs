@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use mainstay_api::log::{Command, StartWorkflow, command::Op};
+use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
@@ -110,7 +111,11 @@ async fn workers_go_on_while_starts_are_rejected_and_namespaces_share() {
         log: Arc::new(MemoryLog::default()),
         state: Arc::new(state),
     };
-    let namespaces = vec!["modest".into(), "greedy".into()];
+    let declared = |name: &str| NamespaceRecord {
+        name: name.into(),
+        ..NamespaceRecord::default()
+    };
+    let namespaces = vec![declared("modest"), declared("greedy")];
     let config = Config {
         cluster_id: "c".into(),
         namespaces,

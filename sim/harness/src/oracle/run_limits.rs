@@ -92,8 +92,8 @@ mod tests {
         assert_eq!(check(&[signal("ab"), signal("é")], limits), Ok(()));
 
         let too_many = check(&[signal("a"), signal("b"), signal("c")], limits);
-        assert!(too_many.unwrap_err().contains("3 signals"));
+        assert!(too_many.is_err_and(|why| why.contains("3 signals")));
         let too_long = check(&[signal("aé")], limits);
-        assert!(too_long.unwrap_err().contains("3 bytes in a name"));
+        assert!(too_long.is_err_and(|why| why.contains("3 bytes in a name")));
     }
 }
