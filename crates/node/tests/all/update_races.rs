@@ -38,11 +38,13 @@ async fn node_with(hold_up: HoldUp) -> Node<Rt> {
         log: Arc::<MemoryLog>::default(),
         state: Arc::new(state),
     };
-    let config = Config {
+    let mut config = Config {
         cluster_id: "c".into(),
         writes_back: false,
         ..Config::default()
     };
+    // This sizes the caches. The row cache would remember that the update has no row.
+    config.resources.memory = 0;
     host::start(config, stores).await.expect("starts")
 }
 
