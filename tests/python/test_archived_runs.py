@@ -142,8 +142,12 @@ def test_a_header_keeps_a_call_out_of_archival(archived: Archived) -> None:
     stub = archived.shop.stub
     calls = {stub.DescribeWorkflowExecution: DescribeWorkflowExecutionRequest, stub.GetWorkflowExecutionHistoryReverse: GetWorkflowExecutionHistoryReverseRequest}
     for method, request in calls.items():
-        with pytest.raises(grpc.RpcError, match="NOT_FOUND"):
-            method(request(namespace="shop", execution=archived.runs["completed"]), timeout=60, metadata=[("mainstay-skip-archival", "true")])
+        asked = request(namespace="shop", execution=archived.runs["completed"])
+        assert method(asked, timeout=60, metadata=[("mainstay-skip-archival", "false")]) == method(asked, timeout=60)
+
+        for value, refusal in {"true": "NOT_FOUND", "yes": "the header mainstay-skip-archival must be true or false"}.items():
+            with pytest.raises(grpc.RpcError, match=refusal):
+                method(asked, timeout=60, metadata=[("mainstay-skip-archival", value)])
 
 
 def test_the_filters_of_temporals_archives(archived: Archived) -> None:

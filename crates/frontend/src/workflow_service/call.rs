@@ -13,7 +13,7 @@ use mainstay_engine::Error;
 use mainstay_node::service::{Sdk, Service};
 use mainstay_runtime::Runtime;
 use tonic::Status;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tracing::Instrument;
 
 use super::{Frontend, SERVICE, follow, releases};
@@ -54,21 +54,37 @@ pub(crate) struct Call<T> {
 
 impl Call<()> {
     /// Reads what the headers and the authentication say about a call.
-    fn new(metadata: &MetadataMap, extensions: &Extensions, request: &dyn Any) -> Self {
+    fn new(
+        metadata: &MetadataMap,
+        extensions: &Extensions,
+        request: &dyn Any,
+    ) -> Result<Self, Status> {
         let client = metadata
             .get("client-name")
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default();
+        let skip_archival = match metadata
+            .get(SKIP_ARCHIVAL_HEADER)
+            .map(MetadataValue::as_bytes)
+        {
+            None | Some(b"false") => false,
+            Some(b"true") => true,
+            Some(_) => {
+                return Err(Status::invalid_argument(format!(
+                    "the header {SKIP_ARCHIVAL_HEADER} must be true or false"
+                )));
+            }
+        };
 
         // `skip_unwritten` leaves events that are not written yet out of histories. `follows_next_run` says that the
         // client finds a successor in any close event, and not only in a continue-as-new. `may_leave_polls` says that
         // it may be told that the server ends the polls of a worker that shuts down. `valid_for` is the time until its
         // credentials expire.
-        Self {
+        Ok(Self {
             request: (),
             budget: Budget::of(metadata.as_ref()),
             skip_unwritten: CLIENTS_FOR_PEOPLE.contains(&client),
-            skip_archival: metadata.contains_key(SKIP_ARCHIVAL_HEADER),
+            skip_archival,
             is_temporal_cli: client == TEMPORAL_CLI,
             follows_next_run: follow::is_known_to(metadata),
             may_leave_polls: releases::may_leave_polls(metadata),
@@ -79,7 +95,7 @@ impl Call<()> {
             },
             caller: extensions.get().cloned(),
             valid_for: valid_for(extensions),
-        }
+        })
     }
 
     /// Attaches the typed request.
@@ -124,7 +140,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let (request, call, origin, span) = {
             let (metadata, extensions, message) = request.into_parts();
             let request = (method.decode)(message)?;
-            let call = Call::new(&metadata, &extensions, &*request);
+            let call = Call::new(&metadata, &extensions, &*request)?;
             let span = trace::call::<R>(
                 &self.traced,
                 SERVICE,
