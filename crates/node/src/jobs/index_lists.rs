@@ -5,7 +5,8 @@
 //! leader of the metadata group reads all records once, and has those written again.
 //!
 //! The progress is not persisted. Each node that has seen the level rise does the work when it first leads, so it is left
-//! unfinished only if all of them restart first.
+//! unfinished if all of them restart first. It is not repeated at a start, since it reads every record. The log says when
+//! it has ended, and the manual tells operators to wait for that.
 
 use std::time::Duration;
 
@@ -61,7 +62,14 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         }
 
         pending = failed;
-        if pending.is_empty() || !node.every(RETRY_INTERVAL.get()).await {
+        if pending.is_empty() {
+            tracing::info!(
+                component = "upgrade",
+                "lists in search attributes are indexed"
+            );
+            return;
+        }
+        if !node.every(RETRY_INTERVAL.get()).await {
             return;
         }
     }
