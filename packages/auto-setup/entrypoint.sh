@@ -154,18 +154,18 @@ set_dynamic_config() {
 
 # The store that answered filters decides how they match. The rules also go to namespaces that the application registers later.
 set_filter_rules() {
-    local has_elasticsearch=${ENABLE_ES:-false} rules=elasticsearch
+    local has_elasticsearch=${ENABLE_ES:-false} rules=default
     case ${DB:-cassandra} in
-        postgres*)
-            [[ ${has_elasticsearch,,} == true ]] || rules=postgres ;;
+        postgres*) rules=postgres ;;
         mysql*)
             [[ ${has_elasticsearch,,} == true ]] || say "warning: Mainstay does not have MySQL's rules for filters on Text attributes" ;;
         cassandra) ;;
         *) fail "DB must be postgres12, postgres12_pgx, mysql8 or cassandra" ;;
     esac
+    [[ ${has_elasticsearch,,} != true ]] || rules=elasticsearch
 
     prepend MAINSTAY_NAMESPACE_DATA "mainstay.filterRules=$rules"
-    say "by DB and ENABLE_ES, filters in new namespaces follow the rules of $rules"
+    say "by DB and ENABLE_ES, filters in new namespaces follow the $rules rules"
 }
 
 declare_namespace() {

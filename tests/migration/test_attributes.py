@@ -67,11 +67,12 @@ async def test_the_command_says_which_rules_fit_the_source(tmp_path: Path) -> No
                 outcome = await Command(address, target.address)("--dry-run")
             return outcome.report["filterRules"], outcome.findings("warnings").get("default", "")
 
-        assert await advice("elasticsearch") == ("elasticsearch", "")
+        for store in ("mysql8", "sqlite"):
+            assert await advice(store) == ("default", "")
         assert await advice("") == (None, "")
-        for store in ("postgres12", "postgres12_pgx,elasticsearch"):
+        for store, fitting in {"postgres12": "postgres", "postgres12_pgx,elasticsearch": "postgres", "elasticsearch": "elasticsearch"}.items():
             rules, warning = await advice(store)
-            assert rules == "postgres" and warning.endswith("--namespace default --data mainstay.filterRules=postgres")
+            assert rules == fitting and warning.endswith(f"--namespace default --data mainstay.filterRules={fitting}")
 
         # The target takes the choice while it is held.
         await Command(source.address, target.address)("--prepare")

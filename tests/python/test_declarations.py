@@ -96,7 +96,7 @@ def test_variables_declare_and_data_reaches_later_namespaces(tmp_path: Path) -> 
     ("--namespace-data biling:team=a", "is for the namespace biling, which no --namespace declares"),
     ("--namespace-data team", "must be KEY=VALUE"),
     ("--namespace-data mainstay.lostWorkerTimeout=1h", "must be between 1s and 4m"),
-    ("--namespace-data mainstay.filterRules=mysql", "mainstay.filterRules must be postgres or elasticsearch"),
+    ("--namespace-data mainstay.filterRules=mysql", "mainstay.filterRules must be default, elasticsearch or postgres"),
     ("--search-attribute Customer=Word", "is not Name=Type"),
 ])
 def test_a_mistake_stops_the_start_before_the_data_is_touched(tmp_path: Path, flags: str, said: str) -> None:

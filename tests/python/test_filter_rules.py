@@ -51,24 +51,31 @@ def test_the_choice_applies_to_existing_runs_and_can_be_taken_back(plain: Attrib
 
     by_default = [ALL, "bare capital dashed", ALL]
     assert answers() == by_default
-    for way_back in ("elasticsearch", ""):
+    for way_back in ("elasticsearch", "default", ""):
         choose(plain, "postgres")
         assert answers() == ["exact", "capital dashed", ALL]
         choose(plain, way_back)
         assert answers() == by_default
 
 
-def test_by_default_a_whole_second_equals_all_of_its_times(server: Server) -> None:
+def test_only_by_elasticsearchs_rules_does_a_whole_second_equal_all_of_its_times(server: Server) -> None:
     plain = AttributeClient(server)
     for name, seconds in {"before": "06.999999", "first": "07", "within": "07.5", "last": "07.999999999", "after": "08"}.items():
         plain.start_with(name, {"Due": f"2026-01-31T09:30:{seconds}Z"})
     second = "'2026-01-31T09:30:07+00:00'"
     queries = [f"Due = {second}", f"Due != {second}", "Due = '2026-01-31T09:30:07.5Z'", f"Due BETWEEN {second} AND {second}"]
 
+    exact = ["first", "after before last within", "within", "first"]
+    assert [plain.find(query) for query in queries] == exact
+    assert "index on Due" in done(mainstay("query", "--explain", f"Due = {second} OR Size = 7", "--address", server.address))
+
+    choose(plain, "elasticsearch")
     assert [plain.find(query) for query in queries] == ["first last within", "after before", "within", "first"]
     assert plain.find(f"Due IN ({second})") == "first"
-    choose(plain, "postgres")
-    assert [plain.find(query) for query in queries] == ["first", "after before last within", "within", "first"]
+
+    for rules in ("postgres", "default", ""):
+        choose(plain, rules)
+        assert [plain.find(query) for query in queries] == exact
 
 
 def test_another_value_is_refused_with_the_right_ones(plain: AttributeClient, server: Server) -> None:
@@ -77,7 +84,7 @@ def test_another_value_is_refused_with_the_right_ones(plain: AttributeClient, se
                  lambda: other.call("RegisterNamespace", workflow_execution_retention_period={"seconds": 86_400}, data={KEY: "mysql"})):
         with pytest.raises(grpc.RpcError) as refused:
             call()
-        assert (refused.value.code(), refused.value.details()) == (grpc.StatusCode.INVALID_ARGUMENT, f"{KEY} must be postgres or elasticsearch")
+        assert (refused.value.code(), refused.value.details()) == (grpc.StatusCode.INVALID_ARGUMENT, f"{KEY} must be default, elasticsearch or postgres")
 
 
 def test_a_batch_job_terminates_only_what_postgres_finds(plain: AttributeClient) -> None:

@@ -55,13 +55,17 @@ def test_filters_find_what_they_found_on_postgres(channel: grpc.Channel, name: s
     assert {query: answer for query, answer in found.items() if answer != recorded[query]} == DIFFERENCES[name]
 
 
-def test_the_default_rules_differ_only_in_texts_keyword_lists_and_whole_seconds(channel: grpc.Channel) -> None:
+@pytest.mark.parametrize(("data", "whole_seconds"), [
+    ({}, {}),
+    ({"mainstay.filterRules": "elasticsearch"}, {"Due = '2026-01-31T10:30:00Z'": "b", "Due != '2026-01-31T10:30:00Z'": "a c"}),
+], ids=["default", "elasticsearch"])
+def test_other_rules_differ_only_in_texts_keyword_lists_and_whole_seconds(channel: grpc.Channel, data: dict[str, str], whole_seconds: dict[str, str]) -> None:
     expected = RECORDED["orders"] | DIFFERENCES["orders"]
-    found = answers(channel, SUITES["orders"], {})
+    found = answers(channel, SUITES["orders"], data)
 
     differing = [query for query in found if found[query] != expected[query]]
     of_other_types = {query: found[query] for query in differing if not any(name in query for name in ("Name", "Tags", "TemporalChangeVersion"))}
-    assert of_other_types == {"Due = '2026-01-31T10:30:00Z'": "b", "Due != '2026-01-31T10:30:00Z'": "a c"}
+    assert of_other_types == whole_seconds
     assert (found["Name = 'orders'"], found["Name = 'ORDERS'"], found["Tags != 'gift'"]) == ("a b c d", "a b c d", "c d e f")
 
 

@@ -35,11 +35,13 @@ def test_imported_lists_are_indexed_when_the_level_rises(tmp_path: Path, shape: 
         assert plain.find("Color = 'gift'") == ""
         with pytest.raises(grpc.RpcError, match="invalid value for search attribute Size"):
             plain.start_with("early", {"Size": [1, 2]})
-        with pytest.raises(grpc.RpcError, match="once all nodes of the cluster are upgraded"):
-            plain.call("UpdateNamespace", update_info={"data": {"mainstay.filterRules": "postgres"}})
+        for rules in ("postgres", "elasticsearch"):
+            with pytest.raises(grpc.RpcError, match="once all nodes of the cluster are upgraded"):
+                plain.call("UpdateNamespace", update_info={"data": {"mainstay.filterRules": rules}})
 
         done(mainstay("cluster", "upgrade", "--finalize", "--address", nodes[0].address))
-        until(lambda: plain.find("Color = 'gift' AND Size > 50"), lambda found: found == "closed continued idle")
+        until(lambda: any("lists in search attributes are indexed" in log.read_text() for log in tmp_path.glob("*.log")))
+        assert plain.find("Color = 'gift' AND Size > 50") == "closed continued idle"
 
         plain.decide("continued", upsert({"Size": [8, 9]}))
         plain.decide("continued", continue_as_new(VALUES))

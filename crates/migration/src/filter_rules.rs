@@ -44,7 +44,7 @@ impl Migration {
             self.warn(
                 "namespace",
                 &self.options.source,
-                &format!("the source's visibility store is {store}, where filters on Text and KeywordList attributes find other workflows"),
+                &format!("the source's visibility store is {store}, where some filters find other workflows"),
                 &format!(
                     "at the target: temporal operator namespace update --namespace {} --data {}={}",
                     self.target.namespace,
@@ -62,7 +62,8 @@ fn rules_of_store(store: &str) -> Option<FilterRules> {
     match store {
         "" => None,
         _ if store.starts_with("postgres") => Some(FilterRules::Postgres),
-        // MySQL and SQLite also search words without their case and punctuation.
-        _ => Some(FilterRules::Elasticsearch),
+        _ if store.starts_with("elasticsearch") => Some(FilterRules::Elasticsearch),
+        // MySQL and SQLite also search words without their case and punctuation, and compare times exactly.
+        _ => Some(FilterRules::Default),
     }
 }

@@ -185,8 +185,7 @@ impl Query {
         grammar::parse_of_batch(filter).map(drop)
     }
 
-    /// Makes the filter follow a namespace's rules. Without this call it compares times exactly, and otherwise follows
-    /// the default ones.
+    /// Makes the filter follow a namespace's rules. Without this call it follows the default ones.
     ///
     /// # Errors
     /// The text for INVALID_ARGUMENT, if these rules cannot parse a string that is compared with a Text.

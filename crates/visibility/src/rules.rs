@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use mainstay_base::features;
+
 use crate::attributes::Place;
 use crate::condition::{Comparison, Condition};
 use crate::convert::Refusal;
@@ -14,9 +16,11 @@ const MICROS_PER_SECOND: i64 = 1_000_000;
 /// Which of Temporal's stores a namespace's filters answer like.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FilterRules {
-    /// A Text is runs of letters and digits, in any case. A missing Text or KeywordList differs from every value. A time
-    /// without a fraction equals all times of its second.
+    /// A Text is runs of letters and digits, in any case. A missing Text or KeywordList differs from every value.
+    /// Times are compared exactly. Releases without a choice answered so, and programs count on it.
     #[default]
+    Default,
+    /// As the default, but a time without a fraction equals all times of its second.
     Elasticsearch,
     /// A Text is words between spaces, with their case and punctuation. A missing Text or KeywordList is SQL's null.
     Postgres,
@@ -26,11 +30,12 @@ impl FilterRules {
     /// The key in a namespace's data that chooses the rules.
     pub const KEY: &str = "mainstay.filterRules";
 
-    /// Parses a value of [`Self::KEY`]. An empty one means the default, since a key of a namespace cannot be removed.
+    /// Parses a value of [`Self::KEY`]. The default has values too, since a key of a namespace cannot be removed.
     #[must_use]
     pub fn parse(value: &str) -> Option<Self> {
         match value.trim() {
-            "" | "elasticsearch" => Some(Self::Elasticsearch),
+            "" | "default" => Some(Self::Default),
+            "elasticsearch" => Some(Self::Elasticsearch),
             "postgres" => Some(Self::Postgres),
             _ => None,
         }
@@ -45,10 +50,21 @@ impl FilterRules {
             .unwrap_or_default()
     }
 
+    /// The rules that hold for a namespace at a feature level. Its data may have the key from a release that ignored it,
+    /// and all nodes must find the same rows while such a release may still run.
+    #[must_use]
+    pub fn in_force(data: &BTreeMap<String, String>, level: u32) -> Self {
+        if level < features::FILTER_RULES {
+            return Self::Default;
+        }
+        Self::of_namespace(data)
+    }
+
     /// The value of [`Self::KEY`] that chooses these rules.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
+            Self::Default => "default",
             Self::Elasticsearch => "elasticsearch",
             Self::Postgres => "postgres",
         }
@@ -78,6 +94,7 @@ pub(crate) fn apply(rules: FilterRules, condition: Condition) -> Result<Conditio
         Condition::And(parts) => Condition::And(each(parts)?),
         Condition::Or(parts) => Condition::Or(each(parts)?),
         single => match rules {
+            FilterRules::Default => single,
             FilterRules::Elasticsearch => as_whole_second(&single).unwrap_or(single),
             FilterRules::Postgres => for_postgres(single)?,
         },
@@ -108,7 +125,7 @@ fn as_whole_second(condition: &Condition) -> Option<Condition> {
     })
 }
 
-/// Rewrites a single condition on a Text or a KeywordList, which the converter makes by Elasticsearch's rules.
+/// Rewrites a single condition on a Text or a KeywordList, which the converter makes by the default rules.
 fn for_postgres(condition: Condition) -> Result<Condition, Refusal> {
     Ok(match condition {
         Condition::Holds {
@@ -144,4 +161,25 @@ fn for_postgres(condition: Condition) -> Result<Condition, Refusal> {
         }
         other => other,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_choice_at_its_level_changes_the_rules() {
+        let level = features::FILTER_RULES;
+        let unchosen = FilterRules::in_force(&BTreeMap::new(), level);
+        assert_eq!(unchosen, FilterRules::Default);
+
+        for rules in [FilterRules::Elasticsearch, FilterRules::Postgres] {
+            let data = BTreeMap::from([(FilterRules::KEY.to_owned(), rules.name().to_owned())]);
+            assert_eq!(
+                FilterRules::in_force(&data, level - 1),
+                FilterRules::Default
+            );
+            assert_eq!(FilterRules::in_force(&data, level), rules);
+        }
+    }
 }

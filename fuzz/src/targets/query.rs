@@ -88,7 +88,11 @@ impl Target for Filters {
                     run_id: "r".into(),
                     ..Default::default()
                 };
-                for rules in [FilterRules::Elasticsearch, FilterRules::Postgres] {
+                for rules in [
+                    FilterRules::Default,
+                    FilterRules::Elasticsearch,
+                    FilterRules::Postgres,
+                ] {
                     if let Ok(ruled) = query.clone().with_rules(rules) {
                         let _ = (ruled.matches(&row), ruled.plan(&mut |_, _| 1));
                     }

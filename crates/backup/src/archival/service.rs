@@ -10,6 +10,7 @@ use mainstay_base::RunId;
 use mainstay_engine::Error;
 use mainstay_node::execution_info;
 use mainstay_node::service::{ArchivalService, HistoryPage, HistoryQuery, ListPage, Namespace};
+use mainstay_visibility::FilterRules;
 
 use super::run::ArchivedRun;
 use super::{Archival, ListPosition, NamespaceFolder, parse_filter};
@@ -106,7 +107,7 @@ impl ArchivalService for Archival {
             let query = parse_filter(&filter, &types).map_err(Error::InvalidArgument)?;
 
             // Archived runs follow the namespace's rules, as they did before they expired.
-            let rules = mainstay_visibility::FilterRules::of_namespace(&namespace.data);
+            let rules = FilterRules::in_force(&namespace.data, self.node.feature_level());
             let query = query.with_rules(rules).map_err(Error::InvalidArgument)?;
 
             let (rows, next) = location

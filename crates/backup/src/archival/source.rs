@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use mainstay_api::record::{ArchivalRecord, TimerRow};
 use mainstay_base::Timestamp;
 use mainstay_engine::Error;
-use mainstay_node::{ArchivalBacklog, ExpiredRuns, Node};
+use mainstay_node::{ArchivalBacklog, ExpiredRuns, Node, Service};
 use mainstay_runtime::{Quota, Runtime};
 
 /// The node that archival runs on. Most methods are those of [`Node`] with the same name.
@@ -17,6 +17,8 @@ pub trait ArchivalSource: Send + Sync {
     fn put_archival(&self, record: ArchivalRecord) -> BoxFuture<'_, Result<(), Error>>;
     /// The shards whose runs this node moves to archival now.
     fn shards_for_archival(&self) -> Vec<u32>;
+    /// The feature level in force.
+    fn feature_level(&self) -> u32;
     /// The time by which retention is counted.
     fn retention_time(&self) -> Timestamp;
     /// The next expired runs of a shard. Blocks.
@@ -51,6 +53,10 @@ impl<R: Runtime> ArchivalSource for Node<R> {
 
     fn shards_for_archival(&self) -> Vec<u32> {
         Node::shards_for_archival(self)
+    }
+
+    fn feature_level(&self) -> u32 {
+        Service::feature_level(self)
     }
 
     fn retention_time(&self) -> Timestamp {

@@ -49,7 +49,9 @@ pub(crate) fn filter_rules(data: &BTreeMap<String, String>, level: u32) -> CallR
         return Ok(());
     };
     let Some(rules) = FilterRules::parse(value) else {
-        return Err(invalid(format!("{KEY} must be postgres or elasticsearch")));
+        return Err(invalid(format!(
+            "{KEY} must be default, elasticsearch or postgres"
+        )));
     };
 
     if rules != FilterRules::default() && level < features::FILTER_RULES {

@@ -87,9 +87,10 @@ pub(crate) async fn explain_filter<R: Runtime>(
 ) -> Result<(String, String), Error> {
     // The filter may be that of a count or of a list. If it is neither, the error is that of the count.
     let custom = &namespace.search_attributes;
+    let rules = FilterRules::in_force(&namespace.data, node.level().now());
     let query = Query::parse(&filter, custom)
         .or_else(|why| Query::parse_list(&filter, custom).map_err(|_| why))
-        .and_then(|query| query.with_rules(FilterRules::of_namespace(&namespace.data)));
+        .and_then(|query| query.with_rules(rules));
     let query = query.map_err(Error::InvalidArgument)?;
 
     let node = node.clone();

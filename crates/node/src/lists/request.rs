@@ -59,7 +59,7 @@ pub(crate) struct ListRequest {
     pub(crate) namespace: Namespace,
     pub(crate) lists: ListKind,
     pub(crate) filter: String,
-    /// The namespace's rules for filters. See [`Self::with_current_rules`].
+    /// The namespace's rules for filters, once [`Self::with_current_rules`] has looked them up.
     pub(crate) rules: FilterRules,
     /// Where the page begins.
     pub(crate) token: Vec<u8>,
@@ -75,7 +75,7 @@ impl ListRequest {
             namespace: Arc::clone(namespace),
             lists,
             filter: filter.into(),
-            rules: FilterRules::of_namespace(&namespace.data),
+            rules: FilterRules::default(),
             token: Vec::new(),
             size: 0,
             as_of_ns: 0,
@@ -103,9 +103,9 @@ impl ListRequest {
         }
 
         Box::pin(reads::catch_up(node, METADATA_GROUP)).await?;
-        if let Some(namespace) = node.state().registry.by_id(&self.namespace.id) {
-            self.rules = FilterRules::of_namespace(&namespace.data);
-        }
+        let current = node.state().registry.by_id(&self.namespace.id);
+        let namespace = current.as_ref().unwrap_or(&self.namespace);
+        self.rules = FilterRules::in_force(&namespace.data, node.level().now());
         Ok(self)
     }
 

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_rules_of_postgres_wait_for_the_upgrade() {
+    fn all_rules_but_the_default_wait_for_the_upgrade() {
         let waits = |rules: &str| {
             let declaration = declared(0, &[(FilterRules::KEY, rules)], &[]);
             let mut record = new_record(&declaration, NANOS_PER_DAY);
@@ -267,7 +267,8 @@ mod tests {
         };
 
         assert!(waits("postgres"));
-        assert!(!waits("elasticsearch"));
+        assert!(waits("elasticsearch"));
+        assert!(!waits("default"));
     }
 
     #[test]

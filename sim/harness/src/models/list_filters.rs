@@ -7,9 +7,6 @@ use mainstay_sim_runtime::draw;
 
 use crate::client::namespace::pick;
 
-/// The name of the search attribute of the type Datetime. Its values are microseconds.
-const DATETIME_ATTRIBUTE: &str = "Due";
-
 /// Its variant decides which operators a column has.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Value {
@@ -44,20 +41,6 @@ impl Value {
                 unreachable!("{self:?} is no operand")
             }
         }
-    }
-}
-
-/// Whether `=` is true of a cell. In the Datetime search attribute, a whole second equals all of its times.
-fn is_equal(column: &str, cell: &Value, operand: &Value) -> bool {
-    const SECOND_IN_MICROS: i64 = 1_000_000;
-
-    match (column, cell, operand) {
-        (DATETIME_ATTRIBUTE, Value::Ordered(time, _), Value::Ordered(second, _))
-            if second % SECOND_IN_MICROS == 0 =>
-        {
-            (0..SECOND_IN_MICROS).contains(&(time - second))
-        }
-        _ => cell == operand,
     }
 }
 
@@ -163,7 +146,7 @@ impl Filter {
             ),
             (2 | 3, ..) | (_, Value::Constant(_), _) => {
                 filter(format!("{equals} {}", one.literal()), &|cell| {
-                    Some(is_equal(column, cell?, one))
+                    Some(cell? == one)
                 })
             }
             (4, ..) => filter(

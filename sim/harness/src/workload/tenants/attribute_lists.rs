@@ -26,23 +26,31 @@ use crate::fault::recent;
 use crate::violation::{Invariant, ensure, violated};
 
 const NAMESPACE: &str = "attribute-lists";
-const ATTRIBUTES: [(&str, IndexedValueType); 4] = [
+const ATTRIBUTES: [(&str, IndexedValueType); 5] = [
     ("Color", IndexedValueType::Keyword),
     ("Size", IndexedValueType::Int),
     ("Note", IndexedValueType::Text),
     ("Tags", IndexedValueType::KeywordList),
+    ("Due", IndexedValueType::Datetime),
 ];
 const COLORS: [&str; 4] = ["blue", "green", "red", "reddish"];
 const SIZES: [i64; 5] = [-20, 0, 2, 7, 70];
 /// Each set of rules finds another part of these by the same word.
 const NOTES: [&str; 4] = ["orders", "orders_eu", "Orders west", "my-orders, 2026"];
 const SEARCHED_WORDS: [&str; 5] = ["orders", "Orders", "eu", "west", "2026"];
+const TIMES: [&str; 4] = [
+    "2026-01-31T09:30:06.999999Z",
+    "2026-01-31T09:30:07Z",
+    "2026-01-31T09:30:07.5Z",
+    "2026-01-31T09:30:08Z",
+];
 /// How many filters are tried before the changes, and again after them.
 const FILTER_COUNT: usize = 6;
 
 /// The value of the namespace's `mainstay.filterRules`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rules {
+    Default,
     Elasticsearch,
     Postgres,
 }
@@ -55,6 +63,7 @@ struct Row {
     sizes: Vec<i64>,
     notes: Vec<&'static str>,
     tags: Vec<&'static str>,
+    times: Vec<&'static str>,
 }
 
 /// A filter, and its answer for each row. `None` is SQL's unknown.
@@ -77,6 +86,7 @@ impl Rules {
     /// The data of a namespace that chooses these rules.
     fn data(self) -> BTreeMap<String, String> {
         let name = match self {
+            Self::Default => "default",
             Self::Elasticsearch => "elasticsearch",
             Self::Postgres => "postgres",
         };
@@ -85,26 +95,34 @@ impl Rules {
 
     fn other(self) -> Self {
         match self {
-            Self::Elasticsearch => Self::Postgres,
-            Self::Postgres => Self::Elasticsearch,
+            Self::Default | Self::Elasticsearch => Self::Postgres,
+            Self::Postgres => pick(&[Self::Default, Self::Elasticsearch]),
         }
     }
 
     /// The answer of a condition on a Text or a KeywordList, given what it would be in SQL.
     fn if_missing(self, answer: Option<bool>) -> Option<bool> {
         match self {
-            Self::Elasticsearch => answer.or(Some(false)),
+            Self::Default | Self::Elasticsearch => answer.or(Some(false)),
             Self::Postgres => answer,
         }
     }
 
     fn has_word(self, note: &str, word: &str) -> bool {
         match self {
-            Self::Elasticsearch => note
+            Self::Default | Self::Elasticsearch => note
                 .split([' ', '_', '-', ','])
                 .any(|part| part.eq_ignore_ascii_case(word)),
             Self::Postgres => note.split(' ').any(|part| part == word),
         }
+    }
+
+    /// Whether a time equals the operand of a filter. Both are among [`TIMES`].
+    fn is_at(self, time: &str, operand: &str) -> bool {
+        let is_in_second = time
+            .split_once('.')
+            .is_some_and(|(second, _)| operand.strip_suffix('Z') == Some(second));
+        time == operand || (self == Self::Elasticsearch && is_in_second)
     }
 }
 
@@ -116,11 +134,18 @@ impl Row {
             sizes: some_of(&SIZES),
             notes: some_of(&NOTES),
             tags: some_of(&COLORS),
+            times: some_of(&TIMES),
         }
     }
 
     fn attributes(&self) -> SearchAttributes {
-        let values: [&dyn Debug; 4] = [&self.colors, &self.sizes, &self.notes, &self.tags];
+        let values: [&dyn Debug; 5] = [
+            &self.colors,
+            &self.sizes,
+            &self.notes,
+            &self.tags,
+            &self.times,
+        ];
         let fields = ATTRIBUTES
             .iter()
             .zip(values)
@@ -171,7 +196,7 @@ impl Filter {
         let color = pick(&COLORS);
         let size = pick(&SIZES);
         let quote = pick(&["", "'"]);
-        match draw(0..8) {
+        match draw(0..10) {
             0 => filter(format!("Color {equals} '{color}'"), &|row| {
                 any_of(&row.colors, |item| *item == color)
             }),
@@ -190,6 +215,12 @@ impl Filter {
             5 => filter(format!("Tags {not}IN ('{color}')"), &|row| {
                 rules.if_missing(any_of(&row.tags, |item| *item == color))
             }),
+            6 | 7 => {
+                let operand = pick(&TIMES);
+                filter(format!("Due {equals} '{operand}'"), &|row| {
+                    any_of(&row.times, |time| rules.is_at(time, operand))
+                })
+            }
             _ => {
                 let word = pick(&SEARCHED_WORDS);
                 filter(format!("Note {equals} '{word}'"), &|row| {
@@ -208,7 +239,7 @@ pub(super) async fn work(tenant: &Namespace) {
     }
 
     let namespace = &tenant.sibling(NAMESPACE);
-    let rules = pick(&[Rules::Elasticsearch, Rules::Postgres]);
+    let rules = pick(&[Rules::Default, Rules::Elasticsearch, Rules::Postgres]);
     register(namespace, rules).await;
     namespace.add_search_attributes(&ATTRIBUTES).await;
 
@@ -262,7 +293,9 @@ async fn switch_rules(namespace: &Namespace, rows: &[Row], rules: Rules) {
 /// Registers the namespace with its rules, so that no node knows it without them.
 async fn register(namespace: &Namespace, rules: Rules) {
     let mut request = namespace.register_request();
-    request.data = rules.data();
+    if rules != Rules::Default {
+        request.data = rules.data();
+    }
 
     match retry!(namespace, stub.register_namespace, request) {
         // An earlier try may have registered it.
