@@ -242,6 +242,12 @@ def test_a_large_form_is_refused_in_few_words(gateway: Gateway) -> None:
     assert "build_ids has more than" in refusal(f"{NAMESPACE}/task-queues/q", "versions.buildIds=a&" * 100_001)
 
 
+@pytest.mark.parametrize("method", ["GET", "delete", "no method"])
+def test_a_form_that_names_another_method_never_runs_the_route_for_post(gateway: Gateway, method: str) -> None:
+    form = (("Content-Type", FORM), ("X-HTTP-Method-Override", method))
+    assert gateway.send("POST", f"{NAMESPACE}/workflows/absent/terminate", "", form)[0] == 405
+
+
 def test_a_form_from_another_site_is_refused(gateway: Gateway) -> None:
     form = (("Content-Type", FORM), ("X-HTTP-Method-Override", "DELETE"))
     gateway.call("POST", f"{NAMESPACE}/schedules/doomed", SCHEDULE.replace("VALUE", '"spec": {}'))

@@ -35,3 +35,9 @@ pub(crate) fn route<'a>(routes: &'a Routes, head: &Parts) -> Option<RouteMatch<'
     };
     matched.filter(|matched| matched.route.body == Body::None)
 }
+
+/// Whether a posted form asks to be taken for another method than POST.
+pub(crate) fn names_other_method(head: &Parts) -> bool {
+    let named = head.headers.get(METHOD_OVERRIDE);
+    is_posted(head) && named.is_some_and(|name| !name.as_bytes().eq_ignore_ascii_case(b"POST"))
+}

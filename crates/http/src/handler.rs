@@ -229,7 +229,14 @@ impl<B: Backend> Handler<B> {
 
         let matched = match form::route(&api.routes, &head) {
             Some(matched) => Some(matched),
-            None => api.routes.find(&verb, path)?,
+            None => {
+                let matched = api.routes.find(&verb, path)?;
+                // A client that asked for a GET must not terminate a workflow by the path's route for POST.
+                if matched.is_some() && form::names_other_method(&head) {
+                    return Err(Problem::method_not_allowed(Method::POST.as_str()));
+                }
+                matched
+            }
         };
         if let Some(matched) = matched {
             return self
