@@ -63,7 +63,14 @@ impl RunRef {
         .await
         {
             // The namespace or the cluster has no archival.
-            Err(problem) if problem.code == Some(Code::InvalidArgument) => return Err(missing),
+            Err(problem)
+                if matches!(
+                    problem.code,
+                    Some(Code::InvalidArgument | Code::Unimplemented)
+                ) =>
+            {
+                return Err(missing);
+            }
             // Archival was stopped, or an object is damaged or in a cold tier. The workflow may be there all the same.
             Err(problem) if problem.code == Some(Code::FailedPrecondition) => {
                 let message = format!(
