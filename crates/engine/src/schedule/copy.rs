@@ -4,6 +4,7 @@ use mainstay_api::log::ScheduleCopy;
 use mainstay_api::record::{RecentAction, RunningAction, ScheduleDefinition, ScheduleRecord};
 use mainstay_api::temporal::schedule::v1::ScheduleInfo;
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse;
+use mainstay_api::wire::known_at;
 use prost::Message;
 
 use super::actions::RECENT_MAX;
@@ -41,7 +42,8 @@ fn recent_number(info: &ScheduleInfo, index: usize) -> i64 {
 
 /// Stores the copy of a schedule, and replaces any schedule with its id.
 pub(crate) fn put(tx: &mut Transaction<'_>, copy: &ScheduleCopy) -> ApplyResult<()> {
-    let description = DescribeScheduleResponse::decode(copy.description.clone())
+    let known = known_at::<DescribeScheduleResponse>(tx.context.version, copy.description.clone());
+    let description = DescribeScheduleResponse::decode(known)
         .map_err(|error| Error::invalid(format!("the description cannot be read: {error}")))?;
     let info = description.info.unwrap_or_default();
     let described = description.schedule.unwrap_or_default();

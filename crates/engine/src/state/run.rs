@@ -30,7 +30,7 @@ use crate::state::run_clock;
 use crate::state::run_limits::HistoryLimits;
 use crate::state::search_attributes;
 use crate::state::store::{EntityKey, Fault, Row, Table};
-use crate::state::transaction::{Transaction, decode, details_row, named, numbered, run_row};
+use crate::state::transaction::{Transaction, details_row, named, numbered, run_row};
 use crate::tasks::speculative;
 use crate::{ApplyResult, Error};
 
@@ -543,7 +543,7 @@ impl Run {
 
         for (row_id, value) in tx.scan(Table::Buffered, self.id)? {
             let size = value.len() as i64;
-            let event: HistoryEvent = decode(Table::Buffered, value)?;
+            let event = tx.decode_event(Table::Buffered, value)?;
 
             if let Some(Attributes::TimerFiredEventAttributes(fired)) = event.attributes
                 && fired.timer_id == timer_id

@@ -12,6 +12,7 @@ use mainstay_api::temporal::history::v1::{
     HistoryEvent, WorkflowExecutionStartedEventAttributes as StartedAttributes,
 };
 use mainstay_api::temporal::sdk::v1::UserMetadata;
+use mainstay_api::wire::known_at;
 use mainstay_base::{features, limits};
 use prost::Message;
 
@@ -210,7 +211,9 @@ pub(crate) fn read_any(
 ///
 /// The result lacks attributes only if the event is unknown and workers may ignore it.
 fn decode_event(encoded: &Bytes, next: i64, level: u32) -> Result<HistoryEvent, Error> {
-    let event = HistoryEvent::decode(encoded.clone()).map_err(|error| {
+    // An earlier release skips a field that it does not know, even if that is malformed.
+    let known = known_at::<HistoryEvent>(level, encoded.clone());
+    let event = HistoryEvent::decode(known).map_err(|error| {
         refused(format!(
             "event {next} of the history cannot be read: {error}"
         ))
@@ -350,4 +353,39 @@ fn check_workflow(workflow_id: &str, started: &StartedAttributes) -> Result<(), 
         )));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_api::temporal::history::v1::WorkflowExecutionStartedEventAttributes;
+    use mainstay_api::temporal::nexus::v1::PropagatedSerializationContext;
+
+    use super::*;
+
+    #[test]
+    fn a_malformed_field_is_skipped_at_a_level_that_does_not_know_it() {
+        let context = PropagatedSerializationContext {
+            endpoint: "~".into(),
+            ..PropagatedSerializationContext::default()
+        };
+        let started = WorkflowExecutionStartedEventAttributes {
+            propagated_nexus_serialization_context: Some(context),
+            ..WorkflowExecutionStartedEventAttributes::default()
+        };
+        let event = HistoryEvent {
+            event_id: 1,
+            event_type: EventType::WorkflowExecutionStarted.into(),
+            attributes: Some(Attributes::WorkflowExecutionStartedEventAttributes(started)),
+            ..HistoryEvent::default()
+        };
+
+        // The endpoint's name is the last byte, and becomes invalid UTF-8.
+        let mut encoded = event.encode_to_vec();
+        assert_eq!(encoded.pop(), Some(b'~'));
+        encoded.push(0xff);
+        let encoded = Bytes::from(encoded);
+
+        assert!(decode_event(&encoded, 1, features::API_1_33 - 1).is_ok());
+        assert!(decode_event(&encoded, 1, features::API_1_33).is_err());
+    }
 }

@@ -100,7 +100,7 @@ pub(crate) fn event(
         let place = usize::try_from(id - first).unwrap_or_default();
         let event = batch.events.into_iter().nth(place);
         return event
-            .map(|encoded| decode(Table::History, encoded))
+            .map(|encoded| tx.decode_event(Table::History, encoded))
             .transpose();
     }
     Ok(None)

@@ -430,7 +430,7 @@ fn catch_up(tx: &Transaction<'_>, replayed: &mut ReplayState, base: RunId) -> Ap
 
     for (_, batch) in read_batches(tx, base)? {
         for encoded in batch.events {
-            let event: HistoryEvent = decode(Table::History, encoded)?;
+            let event = tx.decode_event(Table::History, encoded)?;
             if let Some(attributes) = event.attributes {
                 replayed.record_outcome(tx, attributes);
             }

@@ -10,6 +10,7 @@ use mainstay_api::temporal::enums::v1::{
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse as Description;
+use mainstay_api::wire::known_at;
 use mainstay_base::limits::{ID_LENGTH_MAX, IMPORT_SIZE_MAX};
 use prost::Message;
 use prost_types::Timestamp;
@@ -108,7 +109,8 @@ pub(super) fn read(tx: &Transaction<'_>, copy: &RunCopy) -> ApplyResult<CheckedC
     )?;
     imported_limits::check_encoding(tx, copy)?;
 
-    let description = Description::decode(copy.description.clone())
+    let known = known_at::<Description>(tx.context.version, copy.description.clone());
+    let description = Description::decode(known)
         .map_err(|error| Error::invalid(format!("the description cannot be read: {error}")))?;
     let info = or_default(&description.workflow_execution_info);
     let id = or_default(&info.execution)
@@ -146,7 +148,7 @@ pub(super) fn read(tx: &Transaction<'_>, copy: &RunCopy) -> ApplyResult<CheckedC
         activities = described?;
         imported_limits::admit(tx, &past, &mut state)?;
         imported_limits::check_attempts(tx, &description.pending_activities)?;
-        task = pending_task(&state, &description, copy)?;
+        task = pending_task(&state, &description, copy, tx.context.version)?;
     } else {
         // A closed run only shows its activities, so it is copied even if their description is invalid.
         activities = described.unwrap_or_else(|_| activities::as_scheduled(&state));
@@ -344,6 +346,7 @@ fn pending_task(
     state: &ReplayState,
     description: &Description,
     copy: &RunCopy,
+    level: u32,
 ) -> Result<Option<WorkflowTaskRecord>, Error> {
     let record = &state.run.record;
     let Some(replayed) = &record.workflow_task else {
@@ -360,7 +363,7 @@ fn pending_task(
         scheduled_event_id = record.next_event_id;
 
         // If events have followed the failure, the task gets an id that is already taken. It then becomes a normal task when it starts.
-        if !ends_with_failed_task(copy)? {
+        if !ends_with_failed_task(copy, level)? {
             scheduled_event_id -= 1;
         }
     }
@@ -378,9 +381,10 @@ fn pending_task(
 }
 
 /// Whether the last event of a copy is the failure or the timeout of a workflow task.
-fn ends_with_failed_task(copy: &RunCopy) -> Result<bool, Error> {
+fn ends_with_failed_task(copy: &RunCopy, level: u32) -> Result<bool, Error> {
     let encoded = copy.events.last().cloned().unwrap_or_default();
-    let last = HistoryEvent::decode(encoded).map_err(|error| Error::invalid(error.to_string()))?;
+    let known = known_at::<HistoryEvent>(level, encoded);
+    let last = HistoryEvent::decode(known).map_err(|error| Error::invalid(error.to_string()))?;
     Ok(matches!(
         last.event_type(),
         EventType::WorkflowTaskFailed | EventType::WorkflowTaskTimedOut
