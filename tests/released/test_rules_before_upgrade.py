@@ -6,15 +6,19 @@ from pathlib import Path
 import grpc
 import pytest
 from attribute_calls import AttributeClient
-from recording import servers
+from recording import level_of, servers, version_of
 from support import Server
 from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
 from test_backups import done, mainstay
 
 OLD = os.environ.get("MAINSTAY_RELEASED_BIN", "")
+LAST_LEVEL_WITHOUT_RULES = 4
 
-pytestmark = pytest.mark.skipif(not OLD, reason="MAINSTAY_RELEASED_BIN names no released server; `cargo xtask released` builds it")
+pytestmark = pytest.mark.skipif(
+    not OLD or level_of(version_of(OLD)) != LAST_LEVEL_WITHOUT_RULES,
+    reason="MAINSTAY_RELEASED_BIN does not name the last release without rules for filters",
+)
 
 TYPES = {"Name": "INDEXED_VALUE_TYPE_TEXT", "Due": "INDEXED_VALUE_TYPE_DATETIME"}
 RUNS = {"exact": {"Name": "orders", "Due": "2026-01-31T09:30:07Z"}, "near": {"Name": "orders_eu", "Due": "2026-01-31T09:30:07.5Z"}}

@@ -230,7 +230,8 @@ pub const SUITES: [Suite; 29] = [
 ];
 
 pub const PYTEST: [&str; 5] = ["python", "-m", "pytest", "-q", "-rfEs"];
-pub const WITH_RELEASED_SERVER: [&str; 5] = [
+pub const WITH_RELEASED_SERVER: [&str; 6] = [
+    "tests/released/test_rules_before_upgrade.py",
     "tests/released/test_newer_api_fields.py",
     "tests/released/test_released_archival.py",
     "tests/released/test_there_and_back.py",
