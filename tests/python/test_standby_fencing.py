@@ -183,7 +183,7 @@ def test_a_node_with_an_expired_lease_becomes_ready_and_creates_its_namespace_la
             restarted.stop()
             restarted.start(60)
             until(lambda: mainstay("health", "--address", restarted.address), lambda ended: ended.returncode == 0, within_s=45)
-            assert "default is not found" in refusal(restarted)
+            assert "default is not created yet, since this node has no lease" in refusal(restarted)
 
         until(lambda: not refusal(restarted))
     finally:
