@@ -1,6 +1,7 @@
 //! The oracle of byte bounds notices a server that ignores a limit: one that runs with production's, and is judged by a small one.
 
 use mainstay_sim::{ByteLimits, Scenario, Shape, play};
+use serde_json::json;
 
 #[test]
 fn byte_oracle_notices_ignored_limits() {
@@ -20,10 +21,13 @@ fn byte_oracle_notices_ignored_limits() {
             ..usual
         },
     ];
-    for seed in 1..=10 {
-        let tenant = r#"{"at": {"secs": 0, "nanos": 0}, "kind": {"LargeInputs": {"bytes": 60000, "times": 32}}}"#;
-        // The bound grows with the largest entry, so the starts must not all arrive in a few.
-        let (tenants, shards) = (vec![serde_json::from_str(tenant).expect("a tenant")], 16);
+
+    // The bounds grow with the largest entry. A few large starts exceed the limit of paced work, and many small ones those of the log.
+    let backfills = [(60_000, 12), (16_000, 120)];
+    for (seed, (bytes, times)) in (1..=10).flat_map(|seed| backfills.map(|it| (seed, it))) {
+        let kind = json!({"LargeInputs": {"bytes": bytes, "times": times}});
+        let tenant = json!({"at": {"secs": 0, "nanos": 0}, "kind": kind});
+        let (tenants, shards) = (vec![serde_json::from_value(tenant).expect("a tenant")], 16);
         let report = play(
             &Shape {
                 tenants,
