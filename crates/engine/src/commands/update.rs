@@ -39,7 +39,7 @@ const PACKAGE: &str = "temporal.api.update.v1.";
 enum Body {
     Acceptance(Box<Acceptance>),
     Rejection(Box<UpdateRejection>),
-    Response(Response),
+    Response(Box<Response>),
 }
 
 impl Body {
@@ -157,7 +157,7 @@ fn apply_message(completion: &mut Completion<'_, '_>, message: &Message) -> Comm
         }
 
         (Body::Response(response), State::Accepted(record)) => {
-            complete(completion, id, response, record);
+            complete(completion, id, *response, record);
             // Schedule the delivery of the update's completion callbacks.
             update_callbacks::completed(completion.tx, completion.run, id)?;
         }
@@ -239,7 +239,7 @@ fn decode_body(tx: &Transaction<'_>, message: &Message) -> CommandResult<Body> {
         Some("Rejection") => decode_at_level(tx, value)
             .map(Box::new)
             .map(Body::Rejection),
-        Some("Response") => Response::decode(value).map(Body::Response),
+        Some("Response") => Response::decode(value).map(Box::new).map(Body::Response),
         _ => return bad(format!("unsupported protocol message {type_name}")),
     };
     let body = match decoded {
