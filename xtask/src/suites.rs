@@ -382,6 +382,7 @@ fn stored_by_releases(server: &Path, counts: &mut Counts) -> Outcome {
         "tests/released/test_recordings.py",
         "tests/released/test_damaged.py",
         "tests/released/test_data_tools.py",
+        "tests/released/test_declarations_before_upgrade.py",
         "tests/released/test_imported_lists.py",
         "tests/released/test_lost_messages.py",
         "tests/released/test_raised_limits.py",
