@@ -3,9 +3,10 @@
 
 use mainstay_api::log::change_deployment::Change;
 use mainstay_api::log::{
-    ChangeDeployment, DeploymentChanged, DeploymentLimits, DeploymentPoll, LookForPinned,
-    SetCurrentBuild, SetRampingBuild, UpdateBuildMetadata,
+    ChangeDeployment, DeploymentChanged, DeploymentLimits, DeploymentPoll, ImportDeployment,
+    LookForPinned, SetCurrentBuild, SetRampingBuild, UpdateBuildMetadata,
 };
+use mainstay_api::migration::IDENTITY;
 use mainstay_api::record::{
     DeploymentDrainage, DeploymentQueue, DeploymentRamp, DeploymentRecord, DeploymentRouting,
     DeploymentVersionRecord,
@@ -14,7 +15,7 @@ use mainstay_api::temporal::enums::v1::TaskQueueType;
 use prost::Message;
 
 use crate::routing::{has_queue, has_type};
-use crate::{Refusal, Version, old_string};
+use crate::{CopyProblem, Refusal, Version, check_copy, old_string};
 
 /// Deployments that a namespace may have.
 pub const DEPLOYMENTS_MAX: u32 = 100;
@@ -41,7 +42,7 @@ pub enum Decision {
 /// Whether [`decide`] needs the namespace's other deployments for this change, to check limits.
 #[must_use]
 pub fn needs_others(stored: Option<&DeploymentRecord>, change: &ChangeDeployment) -> bool {
-    stored.is_none() || matches!(change.change, Some(Change::Poll(_)))
+    stored.is_none() || matches!(change.change, Some(Change::Poll(_) | Change::Copy(_)))
 }
 
 /// The task queues of the current version that another version lacks.
@@ -150,7 +151,7 @@ struct ChangeContext<'a> {
 }
 
 /// The limit in force. In a change, 0 stands for the default.
-fn or_default(limit: u32, default: u32) -> u32 {
+pub(crate) fn or_default(limit: u32, default: u32) -> u32 {
     if limit == 0 { default } else { limit }
 }
 
@@ -181,6 +182,15 @@ pub(crate) fn is_in_use(record: &DeploymentRecord, build: &str) -> bool {
             .ramp
             .as_ref()
             .is_some_and(|ramp| ramp.build_id == build)
+}
+
+/// The bytes of a version's metadata, as its limit counts them.
+pub(crate) fn metadata_size(version: &DeploymentVersionRecord) -> usize {
+    version
+        .metadata
+        .iter()
+        .map(|(name, value)| name.len() + value.encoded_len())
+        .sum()
 }
 
 fn is_draining(version: &DeploymentVersionRecord) -> bool {
@@ -220,6 +230,9 @@ impl ChangeContext<'_> {
                 stored.map(|record| self.pin(record)),
                 DeploymentChanged::default(),
             )),
+            Change::Copy(import) => {
+                Ok((self.import(stored, import)?, DeploymentChanged::default()))
+            }
         }
     }
 
@@ -662,11 +675,7 @@ impl ChangeContext<'_> {
             .metadata
             .retain(|name, _| !update.removed.contains(name));
 
-        let size = version
-            .metadata
-            .iter()
-            .map(|(name, value)| name.len() + value.encoded_len())
-            .sum();
+        let size = metadata_size(version);
         if size > METADATA_BYTES_MAX {
             let version = self.version().to_string();
             return Err(Refusal::MetadataTooLarge {
@@ -743,6 +752,45 @@ impl ChangeContext<'_> {
             }
         }
         record
+    }
+
+    /// Replaces the deployment by a migration's copy, or removes an earlier copy. Returns the new record.
+    fn import(
+        &self,
+        stored: Option<DeploymentRecord>,
+        import: &ImportDeployment,
+    ) -> Result<Option<DeploymentRecord>, Refusal> {
+        // A copy has the migration's identity as its request id. A deployment that was made at the target is not removed.
+        if import.record.is_empty() {
+            return Ok(stored.filter(|record| record.request_id != IDENTITY));
+        }
+
+        let decoded = DeploymentRecord::decode(import.record.clone())
+            .map_err(|_| CopyProblem::Invalid("the record cannot be read"))?;
+        let earlier = stored.unwrap_or_default();
+        let mut copy = DeploymentRecord {
+            namespace_id: earlier.namespace_id.clone(),
+            name: self.request.name.clone(),
+            revision: earlier.revision,
+            token: earlier.token,
+            request_id: IDENTITY.into(),
+            by_polls: false,
+            ..decoded
+        };
+        check_copy(&copy, self.others, self.limits)?;
+
+        // Copied runs may know the earlier revision, and would ignore a routing with a lower one.
+        let earlier_revision = earlier
+            .routing
+            .as_ref()
+            .map_or(0, |routing| routing.revision);
+        let routing = copy.routing.get_or_insert_default();
+        routing.revision = routing.revision.max(earlier_revision);
+
+        if copy.routing != earlier.routing || copy.manager != earlier.manager {
+            copy.token += 1;
+        }
+        Ok(Some(copy))
     }
 
     /// Records that a workflow was pinned to a version. One that was drained or inactive begins to drain.

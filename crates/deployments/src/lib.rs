@@ -9,6 +9,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod change;
+mod copy;
 mod describe;
 mod fingerprint;
 mod names;
@@ -21,6 +22,7 @@ pub use change::{
     DEPLOYMENTS_MAX, Decision, METADATA_BYTES_MAX, QUEUES_MAX, VERSIONS_MAX, VERSIONS_OF_QUEUE_MAX,
     conflict_token, decide, left_behind, needs_others,
 };
+pub use copy::{CopyProblem, check_copy, copied_deployment, copied_version};
 pub use describe::{deployment_info, deployment_summary, status_of, version_info};
 pub use names::{NAME_BYTES_MAX, NameProblem, check_build, check_deployment};
 pub use refusal::Refusal;

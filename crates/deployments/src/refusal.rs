@@ -1,5 +1,7 @@
 //! Why a change of a deployment is refused, in Temporal's words.
 
+use crate::CopyProblem;
+
 /// Why a change of a deployment is refused. The message is for the caller.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -106,6 +108,9 @@ pub enum Refusal {
     /// The task queue has reached the limit of versions that it may be in.
     #[error("exceeding maximum number of Deployment Versions in this task queue (limit = {0})")]
     TooManyVersionsOfQueue(u32),
+    /// The copy of another server's deployment is refused.
+    #[error(transparent)]
+    BadCopy(#[from] CopyProblem),
     /// The change is of a kind that this release does not know.
     #[error("this change is of a newer version")]
     Newer,

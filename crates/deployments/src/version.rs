@@ -67,6 +67,14 @@ impl Version {
         (!deployment.is_empty() && !build.is_empty()).then(|| Self::new(deployment, build))
     }
 
+    /// The version that a description names, as a message or else in the old form. `None` for unversioned workers.
+    #[must_use]
+    pub fn of_either(message: Option<&WorkerDeploymentVersion>, old_string: &str) -> Option<Self> {
+        message
+            .and_then(Self::of)
+            .or_else(|| Self::of_old_string(old_string))
+    }
+
     /// Parses the form `name:build`. `None` unless both parts are there.
     #[must_use]
     pub fn of_string(text: &str) -> Option<Self> {

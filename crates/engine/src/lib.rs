@@ -35,7 +35,7 @@ mod workflow;
 pub use due_timers::is_timer_of_running_task;
 pub use error::Error;
 pub use error_codec::{encoded_outcome, outcome_of, result_of};
-pub use migration::ensure_not_held;
+pub use migration::{ensure_not_held, ensure_takes_copies};
 pub use nexus::standalone;
 pub use note::{Note, ScheduleNote};
 pub use relations::children::{request_id as request_id_of_child, row as child_row};

@@ -60,3 +60,20 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyRes
     }
     Ok(empty())
 }
+
+/// Refuses a copy of an earlier pass than the migration's, and any copy once the namespace has been opened.
+///
+/// # Errors
+/// FAILED_PRECONDITION.
+pub fn ensure_takes_copies(namespace: &NamespaceRecord, pass: u64) -> Result<(), Error> {
+    let takes_copy = namespace.migration.as_ref().is_some_and(|migration| {
+        matches!(migration.phase(), Phase::Copying | Phase::Fenced) && pass >= migration.pass
+    });
+    if takes_copy {
+        return Ok(());
+    }
+    Err(Error::FailedPrecondition(format!(
+        "namespace {} takes no copies of pass {pass}: has another `mainstay migrate` taken over?",
+        namespace.name
+    )))
+}

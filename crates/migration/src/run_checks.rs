@@ -33,6 +33,8 @@ pub(crate) enum Obstacle {
     Busy(&'static str),
     /// Waiting does not help; the operator must act.
     Lasting(String),
+    /// It is above a limit that the target's operator can raise. The text names the setting.
+    AboveLimit(String),
 }
 
 /// Finds in a run's description a reason why it cannot be copied, and which the operator must resolve. `namespace_id`
@@ -53,6 +55,12 @@ pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> 
             .most_recent_worker_version_stamp
             .as_ref()
             .is_some_and(|stamp| stamp.use_versioning);
+    // Temporal 1.26 and 1.27 had deployments without versions, which workers named by a series.
+    let uses_deployment_series = info.versioning_info.as_ref().is_some_and(|versioning| {
+        versioning.deployment.is_some()
+            && versioning.version.is_empty()
+            && versioning.deployment_version.is_none()
+    });
     let has_undelivered_callback = description
         .callbacks
         .iter()
@@ -76,6 +84,8 @@ pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> 
         "its parent is in another namespace".into()
     } else if uses_build_ids && info.versioning_info.is_none() {
         "it uses the legacy versioning by build ids".into()
+    } else if uses_deployment_series {
+        "it uses the legacy versioning by deployment series".into()
     } else {
         return None;
     };
@@ -142,7 +152,8 @@ pub(crate) fn author(event: &HistoryEvent) -> Option<&str> {
 
 impl Migration {
     /// Finds in the history of an open run an obstacle to copying it: a `Busy` one may pass, and for a `Lasting` one
-    /// the operator must act. Also records the task queues that the run has used, and checks its Nexus endpoints.
+    /// the operator must act. Also records the task queues that the run has used, copies its worker deployment,
+    /// and checks its Nexus endpoints.
     pub(crate) async fn check_history(
         &self,
         run: &Run,
@@ -199,6 +210,9 @@ impl Migration {
         }
         self.note_queues(queues).await?;
 
+        if let Some(obstacle) = self.copy_deployment_of(run).await? {
+            return Ok(Some(obstacle));
+        }
         for name in endpoints {
             if !self.check_endpoint(&name).await? {
                 return Ok(Some(Obstacle::Busy(

@@ -2,62 +2,19 @@
 
 use futures_util::TryStreamExt;
 use mainstay_api::admin::{ListTaskQueueLimitsRequest, SetTaskQueueLimitsRequest, TaskQueueLimits};
-use mainstay_api::migration::IDENTITY;
-use mainstay_api::temporal::deployment::v1::{RoutingConfig, WorkerDeploymentInfo};
 use mainstay_api::temporal::enums::v1::ArchivalState;
 use mainstay_api::temporal::namespace::v1::{NamespaceConfig, UpdateNamespaceInfo};
 use mainstay_api::temporal::operatorservice::v1::{
     AddSearchAttributesRequest, ListSearchAttributesRequest,
 };
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_api::temporal::workflowservice::v1::set_worker_deployment_manager_request::NewManagerIdentity;
 use tonic::Code;
 
-use crate::server::{Server, call, found, request, unless};
+use crate::server::{call, request, unless};
 use crate::{Migration, Result};
 
 /// What a server other than Mainstay answers to a call of AdminService.
 pub(crate) const NOT_MAINSTAY: [Code; 2] = [Code::Unimplemented, Code::PermissionDenied];
-
-impl Server {
-    /// Describes a worker deployment. One that does not exist is empty.
-    async fn deployment(&self, name: &str) -> Result<WorkerDeploymentInfo> {
-        let described = found(
-            call!(
-                self,
-                api::DescribeWorkerDeploymentRequest {
-                    deployment_name: name.into()
-                }
-            )
-            .await,
-        )?;
-        Ok(described
-            .and_then(|description| description.worker_deployment_info)
-            .unwrap_or_default())
-    }
-}
-
-/// Which versions of a deployment get new workflows. A build id is empty if there is no such version.
-struct Routing {
-    current_build_id: String,
-    ramping_build_id: String,
-    ramping_percentage: f32,
-}
-
-fn routing(config: Option<RoutingConfig>) -> Routing {
-    let config = config.unwrap_or_default();
-    Routing {
-        current_build_id: config
-            .current_deployment_version
-            .unwrap_or_default()
-            .build_id,
-        ramping_build_id: config
-            .ramping_deployment_version
-            .unwrap_or_default()
-            .build_id,
-        ramping_percentage: config.ramping_version_percentage,
-    }
-}
 
 impl Migration {
     /// Registers the target's namespace with the source's retention, unless it exists.
@@ -107,6 +64,8 @@ impl Migration {
 
         self.advise_filter_rules(&info.data).await?;
         self.copy_endpoints().await?;
+        self.read_target_limits().await?;
+        self.copy_deployments().await?;
         if self.options.is_dry_run {
             return Ok(());
         }
@@ -143,19 +102,7 @@ impl Migration {
 
         self.copy_search_attributes().await?;
         self.copy_rules().await?;
-        self.copy_queue_limits().await?;
-
-        let mut deployments = self
-            .source
-            .list_if_supported(request!(self.source, api::ListWorkerDeploymentsRequest {}));
-        while let Some(listed) = deployments.try_next().await? {
-            self.block_if_refused(
-                "worker deployment",
-                &listed.name,
-                self.copy_deployment(&listed.name).await,
-            )?;
-        }
-        Ok(())
+        self.copy_queue_limits().await
     }
 
     /// Adds the source's custom search attributes to the target. One with another type there is a blocker.
@@ -281,73 +228,6 @@ impl Migration {
                 allow_unknown: true,
             };
             self.block_if_refused("task queue", &set.task_queue, self.target.call(&set).await)?;
-        }
-        Ok(())
-    }
-
-    /// Copies a deployment's current version and ramping version and, if it has either, its manager. Its other versions
-    /// appear when their workers poll.
-    async fn copy_deployment(&self, name: &str) -> Result<()> {
-        let wanted = self.source.deployment(name).await?;
-        let stored = self.target.deployment(name).await?;
-
-        // If the deployment has a manager, only that identity may change it.
-        let identity = if stored.manager_identity.is_empty() {
-            IDENTITY
-        } else {
-            &stored.manager_identity
-        };
-        let new = routing(wanted.routing_config);
-        let old = routing(stored.routing_config);
-        let is_routed = !new.current_build_id.is_empty() || !new.ramping_build_id.is_empty();
-
-        if new.current_build_id != old.current_build_id {
-            let set = api::SetWorkerDeploymentCurrentVersionRequest {
-                build_id: new.current_build_id,
-                ignore_missing_task_queues: true,
-                allow_no_pollers: true,
-                ..request!(
-                    self.target,
-                    api::SetWorkerDeploymentCurrentVersionRequest {
-                        deployment_name: name.into(),
-                        identity: identity.into()
-                    }
-                )
-            };
-            self.target.call(&set).await?;
-        }
-
-        if new.ramping_build_id != old.ramping_build_id
-            || new.ramping_percentage != old.ramping_percentage
-        {
-            let set = api::SetWorkerDeploymentRampingVersionRequest {
-                build_id: new.ramping_build_id,
-                percentage: new.ramping_percentage,
-                ignore_missing_task_queues: true,
-                allow_no_pollers: true,
-                ..request!(
-                    self.target,
-                    api::SetWorkerDeploymentRampingVersionRequest {
-                        deployment_name: name.into(),
-                        identity: identity.into()
-                    }
-                )
-            };
-            self.target.call(&set).await?;
-        }
-
-        if is_routed && wanted.manager_identity != stored.manager_identity {
-            let new_manager_identity =
-                Some(NewManagerIdentity::ManagerIdentity(wanted.manager_identity));
-            call!(
-                self.target,
-                api::SetWorkerDeploymentManagerRequest {
-                    deployment_name: name.into(),
-                    identity: identity.into(),
-                    new_manager_identity
-                }
-            )
-            .await?;
         }
         Ok(())
     }

@@ -77,18 +77,22 @@ pub(crate) fn check_room(run: &Run, more: &[Callback]) -> Result<(), Error> {
 /// Adds callbacks to a run, and numbers them. They stand by until they are delivered.
 pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, records: Vec<CallbackRecord>) {
     for record in records {
-        run.record.callback_count += 1;
-        run.record.callback_bytes += or_default(&record.callback).encoded_len() as i64;
-        put(
-            tx,
-            run,
-            &CallbackRecord {
-                id: run.record.callback_count,
-                attempts: None,
-                ..record
-            },
-        );
+        let standing_by = CallbackRecord {
+            attempts: None,
+            ..record
+        };
+        add_as_it_is(tx, run, standing_by);
     }
+}
+
+/// Adds a callback to a run with its attempts, and numbers it. It must not be under way, since no call is scheduled.
+pub(crate) fn add_as_it_is(tx: &mut Transaction<'_>, run: &mut Run, mut record: CallbackRecord) {
+    debug_assert!(!is_under_way(&record), "it would never be delivered");
+
+    run.record.callback_count += 1;
+    run.record.callback_bytes += or_default(&record.callback).encoded_len() as i64;
+    record.id = run.record.callback_count;
+    put(tx, run, &record);
 }
 
 /// Like [`add`], for callbacks that come from other runs. Several of those may have the same one, which is added once.

@@ -1,11 +1,12 @@
 //! Stores the copy of another server's schedule, for a migration. It acts once its namespace is opened, and then catches up as after an outage.
 
+use bytes::Bytes;
 use mainstay_api::log::ScheduleCopy;
 use mainstay_api::record::{RecentAction, RunningAction, ScheduleDefinition, ScheduleRecord};
 use mainstay_api::temporal::schedule::v1::ScheduleInfo;
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse;
 use mainstay_api::wire::known_at;
-use prost::Message;
+use prost::{Message, Name};
 
 use super::actions::RECENT_MAX;
 use super::commands::{definition, erase};
@@ -53,6 +54,8 @@ pub(crate) fn put(tx: &mut Transaction<'_>, copy: &ScheduleCopy) -> ApplyResult<
         run_id: copy.run_id.clone(),
         state: Some(described.state.clone().unwrap_or_default()),
         last_event_ns: tx.now(),
+        last_result: decode_unless_empty(tx, "last_result", &copy.last_result)?,
+        last_failure: decode_unless_empty(tx, "last_failure", &copy.last_failure)?,
         ..record_of(&info)?
     };
     let definition = ScheduleDefinition {
@@ -72,6 +75,20 @@ pub(crate) fn put(tx: &mut Transaction<'_>, copy: &ScheduleCopy) -> ApplyResult<
     schedule.arm(tx, tx.now());
     schedule.save(tx);
     Ok(())
+}
+
+/// Decodes a field of a copy that holds an encoded message. `None` if it is empty.
+fn decode_unless_empty<M: Message + Name + Default>(
+    tx: &Transaction<'_>,
+    field: &str,
+    encoded: &Bytes,
+) -> Result<Option<M>, Error> {
+    if encoded.is_empty() {
+        return Ok(None);
+    }
+    M::decode(known_at::<M>(tx.context.version, encoded.clone()))
+        .map(Some)
+        .map_err(|error| Error::invalid(format!("{field} cannot be read: {error}")))
 }
 
 /// The cursor with which a copied schedule goes on at the source's next action, due at `next_action_ns`. Without one it goes on from `now`.

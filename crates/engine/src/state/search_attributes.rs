@@ -30,6 +30,7 @@ pub(crate) const BEHAVIOR: &str = "TemporalWorkflowVersioningBehavior";
 pub(crate) const UNVERSIONED: &str = "unversioned";
 pub(crate) const EXTERNAL_COUNT: &str = "TemporalExternalPayloadCount";
 pub(crate) const EXTERNAL_BYTES: &str = "TemporalExternalPayloadSizeBytes";
+pub(crate) const USED_VERSIONS: &str = "TemporalUsedWorkerDeploymentVersions";
 const CHECKSUMS: &str = "BinaryChecksums";
 const PROBLEMS: &str = "TemporalReportedProblems";
 const PAUSE_INFO: &str = "TemporalPauseInfo";
@@ -58,7 +59,7 @@ pub const SYSTEM: [(&str, Type); 22] = [
     ("TaskQueue", Type::Keyword),
     (EXTERNAL_COUNT, Type::Int),
     (EXTERNAL_BYTES, Type::Int),
-    ("TemporalUsedWorkerDeploymentVersions", Type::KeywordList),
+    (USED_VERSIONS, Type::KeywordList),
     ("TemporalWorkerDeployment", Type::Keyword),
     ("TemporalWorkerDeploymentVersion", Type::Keyword),
     (BEHAVIOR, Type::Keyword),
@@ -384,6 +385,22 @@ pub(crate) fn show_versioning(tx: &Transaction<'_>, run: &mut Run) {
 /// Whether `TemporalReportedProblems` is set, which says that a run's workflow task keeps failing.
 pub(crate) fn has_problems(attributes: Option<&SearchAttributes>) -> bool {
     attributes.is_some_and(|attributes| attributes.indexed_fields.contains_key(PROBLEMS))
+}
+
+/// Gives the copy of a run the lists that its server has kept without an event, from the `described` attributes.
+pub(crate) fn copy_unrecorded(tx: &Transaction<'_>, run: &mut Run, described: &SearchAttributes) {
+    for name in [BUILD_IDS, CHECKSUMS, PROBLEMS, USED_VERSIONS] {
+        let items = described
+            .indexed_fields
+            .get(name)
+            .map(|value| parse_json(&value.data))
+            .unwrap_or_default();
+        if !items.is_empty() {
+            let fields = &mut attributes_mut(tx, run).indexed_fields;
+            fields.insert(name.into(), keyword_list(&items));
+        }
+    }
+    run.record.problems_reported = has_problems(run.details(tx).search_attributes.as_ref());
 }
 
 /// Why a run's workflow task keeps failing, as `TemporalReportedProblems` shows it.

@@ -13,13 +13,13 @@ use mainstay_base::features;
 use crate::state::run::Run;
 use crate::state::run_version::{name_of, settled_behavior, settled_version};
 use crate::state::search_attributes::{
-    BEHAVIOR, BUILD_IDS, UNVERSIONED, drop_oldest, keyword_list, parse_json, quote, typed_json,
+    BEHAVIOR, BUILD_IDS, UNVERSIONED, USED_VERSIONS, drop_oldest, keyword_list, parse_json, quote,
+    typed_json,
 };
 use crate::state::transaction::Transaction;
 
 const DEPLOYMENT: &str = "TemporalWorkerDeployment";
 const VERSION: &str = "TemporalWorkerDeploymentVersion";
-const USED_VERSIONS: &str = "TemporalUsedWorkerDeploymentVersions";
 /// The prefix of the item in `BuildIds` that names the version of a pinned run.
 const PINNED_PREFIX: &str = "pinned:";
 /// The most bytes of an encoded list, before log entries carried the limit of a search attribute's value.

@@ -12,6 +12,8 @@ use mainstay_api::temporal::workflow::v1::versioning_override::{
     Override, PinnedOverride, PinnedOverrideBehavior,
 };
 
+use crate::state::event::Attributes;
+
 /// Converts an override to the current form. If it has both forms, the deprecated one is ignored.
 #[allow(deprecated)]
 pub(crate) fn newest(given: &VersioningOverride) -> VersioningOverride {
@@ -34,11 +36,8 @@ pub(crate) fn newest(given: &VersioningOverride) -> VersioningOverride {
 /// older `deployment`.
 #[allow(deprecated)]
 fn deprecated_version(given: &VersioningOverride) -> Option<WorkerDeploymentVersion> {
-    if let Some((deployment_name, build_id)) = given.pinned_version.split_once('.') {
-        return Some(WorkerDeploymentVersion {
-            deployment_name: deployment_name.to_string(),
-            build_id: build_id.to_string(),
-        });
+    if let Some(version) = in_either_form(None, &given.pinned_version) {
+        return Some(version);
     }
 
     let deployment = given.deployment.as_ref()?;
@@ -46,6 +45,45 @@ fn deprecated_version(given: &VersioningOverride) -> Option<WorkerDeploymentVers
         deployment_name: deployment.series_name.clone(),
         build_id: deployment.build_id.clone(),
     })
+}
+
+/// The version that is named as a message, or else in a deprecated field as `deployment.build`. `None` for unversioned workers.
+pub(crate) fn in_either_form(
+    message: Option<&WorkerDeploymentVersion>,
+    deprecated: &str,
+) -> Option<WorkerDeploymentVersion> {
+    message.cloned().or_else(|| {
+        let (deployment_name, build_id) = deprecated.split_once('.')?;
+        Some(WorkerDeploymentVersion {
+            deployment_name: deployment_name.to_string(),
+            build_id: build_id.to_string(),
+        })
+    })
+}
+
+/// Fills in the current fields of an event from its deprecated ones. Temporal 1.27 wrote only those, and a run with such
+/// events would lose its version when they are replayed.
+#[allow(deprecated)]
+pub(crate) fn modernise(attributes: &mut Attributes) {
+    match attributes {
+        Attributes::WorkflowExecutionStartedEventAttributes(started) => {
+            started.versioning_override = started.versioning_override.as_ref().map(newest);
+            started.inherited_pinned_version = in_either_form(
+                started.inherited_pinned_version.as_ref(),
+                &started.parent_pinned_worker_deployment_version,
+            );
+        }
+        Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(updated) => {
+            updated.versioning_override = updated.versioning_override.as_ref().map(newest);
+        }
+        Attributes::WorkflowTaskCompletedEventAttributes(completed) => {
+            completed.deployment_version = in_either_form(
+                completed.deployment_version.as_ref(),
+                &completed.worker_deployment_version,
+            );
+        }
+        _ => {}
+    }
 }
 
 /// Formats a version as the single string of the deprecated fields: `deployment.build`.

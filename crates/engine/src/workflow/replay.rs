@@ -31,7 +31,7 @@ use crate::state::run::{Run, count_event};
 use crate::state::run_version::WorkerVersioning;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::Transaction;
-use crate::state::{run_clock, search_attributes, updates};
+use crate::state::{run_clock, search_attributes, updates, versioning};
 use crate::tasks::activities;
 use crate::tasks::worker_build::{self, Worker};
 use crate::workflow::{lifecycle, options, pause};
@@ -119,11 +119,12 @@ impl ReplayState {
         id: RunId,
         batches: &[(i64, RawHistory)],
     ) -> Result<Self, Fault> {
-        let first: HistoryEvent = match batches.first().and_then(|(_, batch)| batch.events.first())
-        {
-            Some(encoded) => tx.decode_event(Table::History, encoded.clone())?,
-            None => HistoryEvent::default(),
-        };
+        let mut first: HistoryEvent =
+            match batches.first().and_then(|(_, batch)| batch.events.first()) {
+                Some(encoded) => tx.decode_event(Table::History, encoded.clone())?,
+                None => HistoryEvent::default(),
+            };
+        modernise(tx, &mut first);
         let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = first.attributes
         else {
             return Err(Fault(
@@ -148,7 +149,8 @@ impl ReplayState {
     }
 
     /// Applies an event to the state, without writing it. A buffered event has the id 0.
-    pub(crate) fn apply(&mut self, tx: &Transaction<'_>, event: HistoryEvent) {
+    pub(crate) fn apply(&mut self, tx: &Transaction<'_>, mut event: HistoryEvent) {
+        modernise(tx, &mut event);
         let event_id = event.event_id;
         let at_ns = time_ns(event.event_time.as_ref());
         let Some(mut attributes) = event.attributes else {
@@ -473,6 +475,15 @@ impl ReplayState {
         }
 
         record.update_count = self.updates.len() as i64;
+    }
+}
+
+/// Fills in the fields of worker versioning that an event of an older Temporal server has only in their deprecated form.
+fn modernise(tx: &Transaction<'_>, event: &mut HistoryEvent) {
+    if tx.has(features::COMPLETE_COPIES)
+        && let Some(attributes) = &mut event.attributes
+    {
+        versioning::modernise(attributes);
     }
 }
 

@@ -1,10 +1,14 @@
 //! The import of a workflow's history, from which the workflow continues in this cluster.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use mainstay_access::Caller;
 use mainstay_api::admin::{ImportWorkflowRequest, ImportWorkflowResponse};
 use mainstay_api::log::{ImportWorkflow, command::Op, reply};
+use mainstay_api::record::DeploymentRecord;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_engine::Error;
@@ -43,7 +47,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let mut events = request.history.unwrap_or_default().events;
         if let Some(first) = events.first_mut() {
             // The first event may refer to a namespace and to routing revisions of the old cluster.
-            adapt_start(first, &namespace);
+            adapt_start(first, &namespace, &KnownRevisions::default());
         }
         // A Nexus operation token in the history could be forged, to cancel what the caller has no right to cancel.
         self.mark_untrusted_tokens(caller, &mut events);
@@ -118,9 +122,36 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 }
 
+/// The deployments whose routing revisions an imported run may refer to. A migration copies them with their revisions, and
+/// after any other import the numbers of the old cluster mean nothing.
+#[derive(Default)]
+pub(super) struct KnownRevisions(pub(super) Vec<Arc<DeploymentRecord>>);
+
+impl KnownRevisions {
+    /// `revision` if the deployment of `version` has reached it here, and else 0. A run ignores a routing below the revision
+    /// that it has seen, so a higher one would keep it on its version.
+    pub(super) fn keep_or_clear(
+        &self,
+        version: Option<&WorkerDeploymentVersion>,
+        revision: i64,
+    ) -> i64 {
+        let name = version.map_or("", |version| &version.deployment_name);
+        let deployment = self.0.iter().find(|deployment| deployment.name == name);
+        let reached = deployment
+            .and_then(|deployment| deployment.routing.as_ref())
+            .map_or(0, |routing| routing.revision.cast_signed());
+
+        if (0..=reached).contains(&revision) {
+            revision
+        } else {
+            0
+        }
+    }
+}
+
 /// Rewrites the parts of a history's first event that refer to its old cluster. The event itself is
 /// changed, since a reset reads it again.
-pub(super) fn adapt_start(first: &mut Bytes, namespace: &Namespace) {
+pub(super) fn adapt_start(first: &mut Bytes, namespace: &Namespace, revisions: &KnownRevisions) {
     // An event that is not a start is refused later, with the rest of the history.
     let Ok(mut event) = HistoryEvent::decode(first.clone()) else {
         return;
@@ -144,13 +175,17 @@ pub(super) fn adapt_start(first: &mut Bytes, namespace: &Namespace) {
             .clone_from(&namespace.id);
     }
 
-    // Routing revisions count from 1 again in this cluster. A run ignores those below the one it has seen, so the old
-    // cluster's numbers are cleared.
     if let Some(inherited) = &mut started.inherited_auto_upgrade_info {
-        inherited.source_deployment_revision_number = 0;
+        inherited.source_deployment_revision_number = revisions.keep_or_clear(
+            inherited.source_deployment_version.as_ref(),
+            inherited.source_deployment_revision_number,
+        );
     }
     if let Some(declined) = &mut started.declined_target_version_upgrade {
-        declined.revision_number = 0;
+        declined.revision_number = revisions.keep_or_clear(
+            declined.deployment_version.as_ref(),
+            declined.revision_number,
+        );
     }
     if *started != before {
         *first = event.encode_to_vec().into();

@@ -3,12 +3,13 @@
 use mainstay_access::Caller;
 use mainstay_api::admin::{
     GetMigrationRequest, GetMigrationResponse, ImportCopyRequest, ImportCopyResponse,
-    PutMigrationRequest, PutMigrationResponse,
+    MigrationLimits, PutMigrationRequest, PutMigrationResponse,
 };
 use mainstay_api::log::{ImportCopy, ScheduleCopy, command::Op, import_copy::Change};
 use mainstay_api::record::migration_record::Phase;
 use mainstay_api::record::{MigrationRecord, NamespaceRecord, ScheduledBy};
-use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
+use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse;
 use mainstay_api::wire;
 use mainstay_base::limits::{GRPC_MESSAGE_SIZE_MAX, MIGRATION_SIZE_MAX};
@@ -19,9 +20,10 @@ use mainstay_runtime::Runtime;
 use prost::Message;
 
 use super::Admin;
-use super::import::adapt_start;
+use super::copied_deployments::adapt_description;
+use super::import::{KnownRevisions, adapt_start};
 use crate::status::{CallResult, Refusal, invalid};
-use crate::validate::{self, schedule, search_attributes};
+use crate::validate::{self, schedule, search_attributes, sizes::Blobs};
 
 /// The most running workflows that an imported schedule may have. Each costs a log entry.
 const RUNNING_WORKFLOWS_MAX: usize = 100;
@@ -37,6 +39,14 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         _: &Caller,
         r: GetMigrationRequest,
     ) -> CallResult<GetMigrationResponse> {
+        let limits = Some(self.migration_limits(&r.namespace));
+        if r.limits_only {
+            return Ok(GetMigrationResponse {
+                limits,
+                ..GetMigrationResponse::default()
+            });
+        }
+
         let namespace = self.migration_target(&r.namespace).await?;
         let is_occupied = self.is_occupied(&namespace).await?;
         let migration = namespace.migration.as_deref().cloned();
@@ -44,7 +54,21 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             migration,
             namespace_id: namespace.id.clone(),
             is_occupied,
+            limits,
         })
+    }
+
+    /// What a namespace of this name accepts. Settings are by name, so it need not exist.
+    fn migration_limits(&self, name: &str) -> MigrationLimits {
+        let feature_level = self.0.service.feature_level();
+        let limits = self.0.config.limits_of(name).at_level(feature_level);
+        let deployments = self.0.config.deployments.get();
+        MigrationLimits {
+            feature_level,
+            runs: Some(mainstay_api::log::ReceiverLimits::new("", &limits)),
+            deployments: deployments.limits(),
+            has_deployments: deployments.enabled,
+        }
     }
 
     /// Stores the next version of a namespace's migration record, and passes it to every shard.
@@ -116,7 +140,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(false)
     }
 
-    /// Checks and applies one copy from the source: a run, the removal of a run, or a schedule.
+    /// Checks and applies one copy from the source: a run, the removal of a run, a schedule or a worker deployment.
     pub(super) async fn import_copy(
         &self,
         caller: &Caller,
@@ -140,15 +164,27 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         };
         check_id(&namespace, &r.namespace_id)?;
 
+        if let Some(deployment) = r.deployment {
+            if copy.change.is_some() {
+                return Err(invalid("with a deployment, copy must have only pass"));
+            }
+            self.import_deployment(namespace, copy.pass, deployment)
+                .await?;
+            return Ok(ImportCopyResponse {});
+        }
+
         let blobs = self.0.blobs(&namespace);
+
         match &mut copy.change {
             Some(Change::Run(run)) => {
                 validate::workflow_id(&entity, blobs.existing_id_length())?;
                 // This comes first, since it bounds the memory that decoding an event takes.
                 mainstay_engine::check_copy_under(&entity, run, blobs.limits, blobs.level)?;
 
+                let revisions = KnownRevisions(self.0.service.deployments(&namespace));
+                adapt_description(&mut run.description, &revisions);
                 if let Some(first) = run.events.first_mut() {
-                    adapt_start(first, &namespace);
+                    adapt_start(first, &namespace, &revisions);
                 }
                 self.mark_untrusted_tokens(caller, &mut run.events);
             }
@@ -198,6 +234,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let mut schedule_description: DescribeScheduleResponse =
             wire::decode_limited(copy.description.clone())
                 .map_err(|error| invalid(format!("the description cannot be read: {error}")))?;
+
+        check_last_result(copy, self.0.blobs(namespace))?;
 
         let level = self.0.service.feature_level();
         schedule::definition(
@@ -263,6 +301,28 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         copy.description = schedule_description.encode_to_vec().into();
         Ok(())
     }
+}
+
+/// Holds the last result and failure of a schedule's copy to the limits of a request. They travel as bytes, so the check of
+/// the request that brings them does not look inside.
+fn check_last_result(copy: &ScheduleCopy, blobs: Blobs) -> CallResult<()> {
+    let result: Payloads = wire::decode_limited(copy.last_result.clone())
+        .map_err(|error| invalid(format!("last_result cannot be read: {error}")))?;
+    let failure: Failure = wire::decode_limited(copy.last_failure.clone())
+        .map_err(|error| invalid(format!("last_failure cannot be read: {error}")))?;
+
+    for (field, size) in [
+        ("last result", result.encoded_len()),
+        ("last failure", failure.encoded_len()),
+    ] {
+        if size > blobs.size_max {
+            return Err(invalid(format!(
+                "its {field} has {size} bytes, and the limit is {} (limit.blobSize.error)",
+                blobs.size_max
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that the namespace is still the one that the request means, and not a newer one with the

@@ -2,6 +2,7 @@
 
 mod access;
 mod backups;
+mod copied_deployments;
 mod import;
 mod imported_tokens;
 mod keys;

@@ -6,6 +6,7 @@
 //! and by each new leader.
 
 use std::slice;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::log::change_deployment::Change;
@@ -72,11 +73,22 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
+/// All deployments but those of namespaces that are held for a migration. Such a namespace may lack some of its pinned
+/// workflows yet, and a version that was found drained there would lose its workers when the namespace opens.
+fn countable_deployments<R: Runtime>(node: &Node<R>) -> Vec<Arc<DeploymentRecord>> {
+    let mut deployments = node.state().deployments.all();
+    deployments.retain(|deployment| {
+        let namespace = node.state().registry.by_id(&deployment.namespace_id);
+        !namespace.is_some_and(|namespace| namespace.is_held())
+    });
+    deployments
+}
+
 /// Looks at each draining version that is due. Returns the time until the next one is.
 async fn look_at_draining<R: Runtime>(node: &Node<R>) -> Duration {
     let mut until_next = Duration::MAX;
 
-    for deployment in node.state().deployments.all() {
+    for deployment in countable_deployments(node) {
         for version in &deployment.versions {
             let Some(drainage) = version.drainage.filter(|drainage| !drainage.is_drained) else {
                 continue;
@@ -96,7 +108,7 @@ async fn look_at_draining<R: Runtime>(node: &Node<R>) -> Duration {
 /// Has each drained or inactive version drain again that has pinned workflows. Returns whether all could be counted.
 async fn recount_unused<R: Runtime>(node: &Node<R>) -> bool {
     let mut are_all_counted = true;
-    for deployment in node.state().deployments.all() {
+    for deployment in countable_deployments(node) {
         let counted = recount_deployment(node, &deployment).await;
 
         // The deployments of a namespace that is being deleted go with it.

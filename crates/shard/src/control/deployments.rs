@@ -1,10 +1,10 @@
 //! Worker deployments, as rows of the metadata group. What a change may do is decided by `mainstay_deployments`; this reads and writes the rows.
 
-use mainstay_api::log::{ChangeDeployment, Reply, reply};
+use mainstay_api::log::{ChangeDeployment, Reply, change_deployment::Change, reply};
 use mainstay_api::record::DeploymentRecord;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_deployments::{Decision, Refusal, decide, needs_others};
-use mainstay_engine::Error;
+use mainstay_engine::{Error, Store, ensure_takes_copies};
 use mainstay_storage::StorageError;
 use prost::Message;
 
@@ -12,7 +12,7 @@ use super::ChangeResult;
 use crate::apply::Effect;
 use crate::keys::after;
 use crate::overlay::Overlay;
-use crate::{Shard, decode};
+use crate::{Shard, corrupt, decode};
 
 /// A row's name in the error if it does not decode.
 const DEPLOYMENT: &str = "a worker deployment";
@@ -24,6 +24,12 @@ pub(crate) fn change(
     change: &ChangeDeployment,
     now_ns: i64,
 ) -> Result<ChangeResult, StorageError> {
+    if let Some(Change::Copy(import)) = &change.change
+        && let Err(refusal) = admit_copy(overlay, namespace_id, import.pass)?
+    {
+        return Ok(Err(refusal));
+    }
+
     let row = overlay.keys.deployment(namespace_id, &change.name);
     let stored: Option<DeploymentRecord> = overlay
         .value(&row)?
@@ -62,6 +68,21 @@ pub(crate) fn change(
         ..Reply::default()
     };
     Ok(Ok((reply, effects)))
+}
+
+/// Refuses the copy of a deployment unless its namespace takes copies of this pass.
+fn admit_copy(
+    overlay: &Overlay<'_>,
+    namespace_id: &str,
+    pass: u64,
+) -> Result<Result<(), Error>, StorageError> {
+    let namespace = overlay
+        .namespace(namespace_id)
+        .map_err(|fault| corrupt("apply", fault))?;
+    Ok(match namespace {
+        Some(namespace) => ensure_takes_copies(&namespace, pass),
+        None => Err(Error::NamespaceNotFound(namespace_id.into())),
+    })
 }
 
 /// Removes the deployments of a namespace that is gone.
@@ -111,7 +132,7 @@ fn error_of(refusal: &Refusal) -> Error {
         | Refusal::Draining(_)
         | Refusal::HasPollers(_)
         | Refusal::HasVersions => Error::FailedPrecondition(text),
-        Refusal::MetadataTooLarge { .. } => Error::InvalidArgument(text),
+        Refusal::MetadataTooLarge { .. } | Refusal::BadCopy(_) => Error::InvalidArgument(text),
         Refusal::TooManyDeployments(_)
         | Refusal::TooManyVersions { .. }
         | Refusal::TooManyQueues { .. }

@@ -7,12 +7,13 @@ use mainstay_api::temporal::enums::v1::PendingActivityState as State;
 use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::workflow::v1::PendingActivityInfo;
 use mainstay_api::temporal::workflow::v1::pending_activity_info::pause_info::PausedBy;
-use mainstay_base::sometimes;
+use mainstay_base::{features, sometimes};
 
 use super::read::{require, time_or_zero};
 use crate::state::convert::{nanos, or_default};
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
+use crate::state::versioning;
 use crate::tasks::activities::{self, failure_count};
 use crate::tasks::activity_operations::{options, set_options, show_paused};
 use crate::tasks::activity_options::{ActivitySpec, Timeouts};
@@ -56,6 +57,13 @@ pub(super) fn read(
         let mut record = scheduled.clone();
         copy_options(tx, &mut record, info).map_err(invalid)?;
         copy_attempt(&mut record, info).map_err(invalid)?;
+        if tx.has(features::COMPLETE_COPIES) {
+            // Temporal 1.27 has only the deprecated field.
+            #[allow(deprecated)]
+            let deprecated = &info.last_worker_deployment_version;
+            record.last_version =
+                versioning::in_either_form(record.last_version.as_ref(), deprecated);
+        }
 
         let awaits_worker =
             record.started_ns == 0 && time_or_zero(info.next_attempt_schedule_time) == 0;

@@ -4,12 +4,14 @@
 
 mod activities;
 mod read;
+mod unrecorded;
 
 use mainstay_api::log::RunCopy;
 use mainstay_api::record::{ScheduledBy, WorkflowTaskRecord, timer_row::Kind as TimerKind};
 use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_base::{Reason, RunId, sometimes};
 
+use crate::nexus::callbacks;
 use crate::relations::children;
 use crate::state::requests::{self, Kind};
 use crate::state::run::Run;
@@ -119,6 +121,7 @@ fn store(tx: &mut Transaction<'_>, checked: CheckedCopy) -> ApplyResult<Run> {
         mut state,
         past,
         activities,
+        callbacks: settled_callbacks,
         task,
         close,
     } = checked;
@@ -148,6 +151,10 @@ fn store(tx: &mut Transaction<'_>, checked: CheckedCopy) -> ApplyResult<Run> {
 
     let mut run = reset::store(tx, state)?;
     activities::store(tx, &mut run, activities)?;
+    for callback in settled_callbacks {
+        callbacks::add_as_it_is(tx, &mut run, callback);
+    }
+
     let Some(Closed { status, close_ns }) = close else {
         resume(tx, &mut run, task, past.has_worked);
         return Ok(run);

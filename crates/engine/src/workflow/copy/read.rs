@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mainstay_api::log::RunCopy;
-use mainstay_api::record::WorkflowTaskRecord;
+use mainstay_api::record::{CallbackRecord, WorkflowTaskRecord};
 use mainstay_api::temporal::enums::v1::{
     EventType, PendingWorkflowTaskState, WorkflowExecutionStatus as Status,
 };
@@ -11,11 +11,13 @@ use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse as Description;
 use mainstay_api::wire::known_at;
+use mainstay_base::features;
 use mainstay_base::limits::{ID_LENGTH_MAX, IMPORT_SIZE_MAX};
 use prost::Message;
 use prost_types::Timestamp;
 
 use super::activities::{self, CopiedActivity};
+use super::unrecorded;
 use crate::state::convert::{least, or_default, time_ns};
 use crate::state::event::Attributes;
 use crate::state::store::{EmptyStore, EntityKey, Fault};
@@ -32,6 +34,8 @@ pub(super) struct CheckedCopy {
     pub(super) state: ReplayState,
     pub(super) past: Past,
     pub(super) activities: Vec<CopiedActivity>,
+    /// The callbacks that its description shows, and that nothing is left to do for.
+    pub(super) callbacks: Vec<CallbackRecord>,
     /// The pending workflow task of an open run.
     pub(super) task: Option<WorkflowTaskRecord>,
     /// `None` for an open run.
@@ -140,6 +144,12 @@ pub(super) fn read(tx: &Transaction<'_>, copy: &RunCopy) -> ApplyResult<CheckedC
     let close = apply_outcome(tx, &mut state, &past, &info)?;
     import::check_ids(&state)?;
 
+    let mut callbacks = Vec::new();
+    if tx.has(features::COMPLETE_COPIES) {
+        unrecorded::apply(tx, &mut state.run, &description);
+        callbacks = unrecorded::settled_callbacks(&description.callbacks, close.is_some());
+    }
+
     let described = activities::read(tx, &state, &description.pending_activities);
     let mut task = None;
     let activities;
@@ -166,6 +176,7 @@ pub(super) fn read(tx: &Transaction<'_>, copy: &RunCopy) -> ApplyResult<CheckedC
         state,
         past,
         activities,
+        callbacks,
         task,
         close,
     })

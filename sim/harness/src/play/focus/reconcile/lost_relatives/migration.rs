@@ -68,6 +68,7 @@ async fn parent_is_copied_first(stage: Stage) {
             pass: PASS,
             change: Some(Change::Run(copy)),
         }),
+        deployment: None,
     };
     succeed!(target, admin.import_copy, import);
 }
