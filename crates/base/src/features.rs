@@ -261,6 +261,10 @@ pub const LISTS_IN_ANY_ATTRIBUTE: u32 = 5;
 /// A namespace can choose the rules of its filters. Earlier releases would ignore the choice, and find other rows.
 pub const FILTER_RULES: u32 = 5;
 
+/// A migration copies worker deployments whole, the last result of a schedule, and the state of a run that no event records.
+/// Replay reads the deprecated fields in which Temporal 1.27 named versions.
+pub const COMPLETE_COPIES: u32 = 5;
+
 /// The fields that Temporal's API gained for server 1.33 are stored and obeyed.
 pub const API_1_33: u32 = 5;
 

@@ -5,11 +5,13 @@
 //! number of runs. Read `steps` first. (Design: docs/internals/migration.md.)
 
 mod activities;
+mod deployments;
 mod endpoints;
 mod estimate;
 mod filter_rules;
 mod finish;
 mod host;
+mod last_results;
 mod methods;
 mod passes;
 mod queues;
@@ -21,6 +23,7 @@ mod server;
 mod settings;
 mod state;
 mod steps;
+mod target_limits;
 
 pub use host::{Error, Host, Progress, Side};
 pub use mainstay_api::record::migration_record::Phase;

@@ -59,6 +59,7 @@ methods! {
         DescribeNamespaceRequest => DescribeNamespaceResponse,
         DescribeScheduleRequest => DescribeScheduleResponse,
         DescribeTaskQueueRequest => DescribeTaskQueueResponse,
+        DescribeWorkerDeploymentVersionRequest => DescribeWorkerDeploymentVersionResponse,
         DescribeWorkerDeploymentRequest => DescribeWorkerDeploymentResponse,
         DescribeWorkflowExecutionRequest => DescribeWorkflowExecutionResponse,
         GetClusterInfoRequest => GetClusterInfoResponse,

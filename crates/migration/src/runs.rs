@@ -10,14 +10,15 @@ use mainstay_api::temporal::enums::v1::{ParentClosePolicy, WorkflowExecutionStat
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_api::temporal::workflow::v1::{WorkflowExecutionExtendedInfo, WorkflowExecutionInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::limits::{BLOB_SIZE_CEILING, IMPORT_SIZE_MAX};
+use mainstay_base::limits::IMPORT_SIZE_MAX;
 use mainstay_base::sync::lock;
-use mainstay_base::{Knob, Limits, Reason, RunLimits, features, sometimes};
+use mainstay_base::{Knob, Reason, sometimes};
 use prost::Message;
 use tonic::Code;
 
 use crate::run_checks::{self, Obstacle, SKIP_OR_END};
 use crate::server::{Server, call, found, request};
+use crate::target_limits::RAISE_SETTING;
 use crate::{Migration, Result};
 
 const READ_AGAIN_AFTER: Knob<Duration> = Knob::near(
@@ -240,6 +241,10 @@ impl Migration {
                         "see that its workers are stopped, and repeat the command; or --skip it",
                     );
                 }
+                Outcome::Stopped(Obstacle::AboveLimit(problem)) => {
+                    let remedy = format!("{RAISE_SETTING}; or {SKIP_OR_END}");
+                    self.block("workflow", &run.workflow_id, &problem, &remedy);
+                }
                 Outcome::Stopped(Obstacle::Lasting(problem)) => {
                     self.block("workflow", &run.workflow_id, &problem, SKIP_OR_END)
                 }
@@ -344,29 +349,6 @@ impl Migration {
         Ok(Outcome::Done { is_new_workflow })
     }
 
-    /// Why the target would refuse a copy, whatever its settings. A run that is above a limit which can be raised only gets
-    /// a warning, since the target's settings are not known here.
-    fn check_without_target(&self, id: &str, copy: &RunCopy) -> Option<String> {
-        let problem_by_default = mainstay_engine::check_copy(id, copy).err()?;
-
-        let highest = Limits {
-            blob_size: BLOB_SIZE_CEILING as u64,
-            run: RunLimits::CEILINGS,
-            attribute_count: u32::MAX,
-            attribute_size: u32::MAX,
-            attributes_size: u32::MAX,
-            ..Limits::default()
-        };
-        if let Err(problem) = mainstay_engine::check_copy_under(id, copy, highest, features::NEWEST)
-        {
-            return Some(problem.to_string());
-        }
-
-        let remedy = "raise that limit at the target, if it still has its default";
-        self.warn("workflow", id, &problem_by_default.to_string(), remedy);
-        None
-    }
-
     /// Removes a copy from the target, if there is one.
     async fn remove(&self, copy: Option<&Run>) -> Result<Outcome> {
         if let Some(copy) = copy {
@@ -428,9 +410,9 @@ impl Migration {
         // text.
         let is_only_checked = self.options.is_dry_run || exact.encoded_len() > IMPORT_SIZE_MAX;
         let problem = if is_only_checked {
-            self.check_without_target(id, &exact)
+            self.check_as_target(id, &exact)
         } else {
-            match self.import(id, Change::Run(exact)).await {
+            match self.import(id, Change::Run(exact.clone())).await {
                 Ok(()) => {
                     lock(&self.report).copied_runs += 1;
                     None
@@ -457,7 +439,8 @@ impl Migration {
             return Ok(None);
         };
         if run.is_open() {
-            return Ok(Some(Outcome::Stopped(Obstacle::Lasting(problem))));
+            let obstacle = self.obstacle_of_refusal(id, &exact, problem);
+            return Ok(Some(Outcome::Stopped(obstacle)));
         }
 
         // A closed run that cannot be imported does not hold up the migration.

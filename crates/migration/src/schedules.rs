@@ -402,12 +402,14 @@ impl Migration {
             .await?;
         }
 
-        let copy = ScheduleCopy {
+        let mut copy = ScheduleCopy {
             schedule_id: id.clone(),
             description: description.encode_to_vec().into(),
             next_action_ns,
             run_id: self.new_id(),
+            ..ScheduleCopy::default()
         };
+        self.add_last_result(&description, &mut copy).await?;
         self.block_if_refused(
             "schedule",
             &id,

@@ -5,9 +5,11 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use mainstay_api::admin::{GetMigrationRequest, ImportCopyRequest, PutMigrationRequest};
+use mainstay_api::admin::{
+    GetMigrationRequest, ImportCopyRequest, MigrationLimits, PutMigrationRequest,
+};
 use mainstay_api::log::{ImportCopy, import_copy::Change};
-use mainstay_api::record::MigrationRecord;
+use mainstay_api::record::{DeploymentRecord, MigrationRecord};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::sync::lock;
 use mainstay_base::time::NANOS_PER_SECOND;
@@ -59,6 +61,10 @@ pub struct Migration {
     /// The cached record of the target. Change it only with [`Self::update`].
     pub(crate) record: Mutex<MigrationRecord>,
     pub(crate) report: Mutex<Report>,
+    /// What the target accepts, as it said at the start of this pass.
+    pub(crate) target_limits: Mutex<MigrationLimits>,
+    /// The worker deployments that this pass has copied. It is held while one is copied.
+    pub(crate) deployments: tokio::sync::Mutex<Vec<DeploymentRecord>>,
     /// Bounds the memory of the histories that are being copied or compared.
     pub(crate) histories: Quota,
     /// The shortest timeouts of activities that have no attempt left, in nanoseconds, with their workflows.
@@ -129,6 +135,8 @@ impl Migration {
             is_target_occupied: stored.is_occupied,
             newly_skipped: Vec::new(),
             record: Mutex::new(record),
+            target_limits: Mutex::default(),
+            deployments: tokio::sync::Mutex::default(),
             histories: Quota::new(HISTORY_QUOTA_BYTES.get(), 1),
             short_timeouts: Mutex::default(),
             writing: tokio::sync::Mutex::default(),

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use mainstay_api::log::{
     ActivityTarget, Command, ConfiguredLimits, DeliverMessages, Entry, activity_target::Target,
-    command::Op, put_access,
+    change_deployment, command::Op, put_access,
 };
 use mainstay_api::operations::OpSpec;
 use mainstay_api::record::entity_message::Body;
@@ -133,6 +133,14 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         }
     }
 
+    if level < features::COMPLETE_COPIES
+        && let Some(Op::ImportCopy(import)) = &mut command.op
+        && let Some(mainstay_api::log::import_copy::Change::Schedule(copy)) = &mut import.change
+    {
+        copy.last_result.clear();
+        copy.last_failure.clear();
+    }
+
     if level < features::NEXUS
         && let Some(Op::CompleteWorkflowTask(complete)) = &mut command.op
     {
@@ -237,6 +245,12 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         Op::PutAccess(put)
             if level < features::GRANTS_END_WITH_NAMESPACES
                 && matches!(&put.row, Some(put_access::Row::Key(key)) if !key.ended_grants.is_empty()) =>
+        {
+            lagging()
+        }
+        Op::ChangeDeployment(change)
+            if level < features::COMPLETE_COPIES
+                && matches!(change.change, Some(change_deployment::Change::Copy(_))) =>
         {
             lagging()
         }

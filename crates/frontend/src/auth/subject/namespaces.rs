@@ -110,6 +110,14 @@ fn of_copies(request: &dyn Any) -> Option<Subject> {
     }
 
     let import = request.downcast_ref::<ImportCopyRequest>()?;
+    if let Some(deployment) = &import.deployment {
+        let change = match deployment.record {
+            Some(_) => "copy worker deployment",
+            None => "remove worker deployment",
+        };
+        return Some(Subject::new(&deployment.name, change));
+    }
+
     Some(
         match import.copy.as_ref().and_then(|copy| copy.change.as_ref()) {
             Some(Change::Run(_)) => Subject::new("", "copy run"),
