@@ -27,6 +27,7 @@ jobs:
           # The rolling upgrade builds the last release from its commit.
           fetch-depth: 0
           persist-credentials: false
+      - uses: ./.github/actions/rust
       - uses: actions/cache@v4
         with:
           path: |

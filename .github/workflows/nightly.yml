@@ -16,6 +16,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: ./.github/actions/rust
       # The run's id is part of the seeds, so that a commit that stays for days gets new ones each night.
       - run: >-
           cargo xtask sim --release run --minutes 120 --jobs "$(nproc)" --seed-from "$GITHUB_SHA $GITHUB_RUN_ID"
@@ -33,6 +34,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: ./.github/actions/rust
       - run: MAINSTAY_CLUSTER_LONG=1 cargo xtask test simulator
 
   mutants:
@@ -42,6 +44,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: ./.github/actions/rust
       - run: cargo xtask sim --release production-mutants --sample "$RUNNER_TEMP/sample.toml" --draw "$GITHUB_RUN_ID"
       - if: always()
         uses: actions/upload-artifact@v4

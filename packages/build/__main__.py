@@ -5,16 +5,15 @@ Debian or Ubuntu, and those for macOS there. The same binary gives the same byte
 """
 
 import argparse
-import hashlib
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
 import auto_setup
+import checksums
 import debian
 import image
 import npm
@@ -22,7 +21,7 @@ import tarball
 import wheel
 from binary import Binary, stripped_simulator
 from dependencies import Dependencies
-from release import NAME, Release, Trouble
+from release import NAME, Release, Trouble, run
 from shell import documents
 
 
@@ -38,6 +37,8 @@ PARTS: dict[str, Callable[[Release], Path]] = {
     "deb": debian.make,
     "wheel": wheel.make,
     "npm": npm.make,
+    "npm-platform": npm.make_platform,
+    "npm-selector": npm.make_selector,
     "image": image.make,
     "auto-setup": auto_setup.make,
     "sbom": sbom,
@@ -58,6 +59,8 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--only", choices=PARTS, action="append", metavar="PART",
                         help=f"makes only this one of {', '.join(PARTS)}; repeatable")
     parser.add_argument("--quick", action="store_true", help="compresses nothing, for tests")
+    # For xtask, so that a mistyped flag is not found after an hour of building.
+    parser.add_argument("--check-flags", action="store_true", help=argparse.SUPPRESS)
     return parser.parse_args()
 
 
@@ -69,8 +72,10 @@ def commit_time() -> int:
     if not (TOP / ".git").exists():
         # A source tarball: `git archive` gives every file the time of the commit.
         return int((TOP / "LICENSE").stat().st_mtime)
-    shown = subprocess.run(["git", "log", "-1", "--format=%ct"], cwd=TOP, capture_output=True, text=True, check=False)
-    return int(shown.stdout.strip() or 0)
+    try:
+        return int(run("git", "log", "-1", "--format=%ct", cwd=TOP))
+    except Trouble as trouble:
+        raise Trouble(f"{trouble} (packages have the date of the commit; SOURCE_DATE_EPOCH gives another)") from None
 
 
 def make(flags: argparse.Namespace, scratch: Path) -> None:
@@ -81,6 +86,8 @@ def make(flags: argparse.Namespace, scratch: Path) -> None:
     possible = [part for part in PARTS if not (binary.needs.macos and part in OF_LINUX)]
     if impossible := set(flags.only or []) - set(possible):
         raise Trouble(f"--only must be one of {', '.join(possible)} for macOS, got {', '.join(sorted(impossible))}")
+    simulator = flags.simulator and stripped_simulator(flags.simulator, binary, scratch)
+
     dependencies = Dependencies.read(TOP, binary.target)
     output: Path = flags.output
     output.mkdir(parents=True, exist_ok=True)
@@ -92,7 +99,7 @@ def make(flags: argparse.Namespace, scratch: Path) -> None:
         machine=binary.machine,
         needs=binary.needs,
         stripped=binary.stripped(scratch),
-        simulator=flags.simulator and stripped_simulator(flags.simulator, binary, scratch),
+        simulator=simulator,
         time=commit_time(),
         quick=flags.quick,
         documents=documents(binary, scratch),
@@ -100,16 +107,18 @@ def make(flags: argparse.Namespace, scratch: Path) -> None:
         parts_list=dependencies.parts_list(binary),
     )
     made = [PARTS[part](release) for part in flags.only or possible]
-    sums = "".join(f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n" for path in made)
-    (output / "SHA256SUMS").write_text(sums)
-    for path in [*made, output / "SHA256SUMS"]:
+    for path in [*made, checksums.write(made, output)]:
         print(f"{path.stat().st_size / 1e6:7.1f} MB  {path}")
 
 
 def main() -> int:
+    flags = arguments()
+    if flags.check_flags:
+        return 0
+
     scratch = Path(tempfile.mkdtemp(prefix="mainstay-dist-"))
     try:
-        make(arguments(), scratch)
+        make(flags, scratch)
     except Trouble as trouble:
         print(f"dist: {trouble}", file=sys.stderr)
         return 1

@@ -69,6 +69,8 @@ def read_target(path: Path) -> tuple[Machine, Needs]:
     if number not in MACHINES:
         raise Trouble(f"{path} is for a processor that there are no packages for; there are those for x86-64 and ARM64")
     listing = run(tool("objdump", MACHINES[number]), "-p", path)
+    # This version, which packed relocations need, has no number in its name.
+    listing = listing.replace("GLIBC_ABI_DT_RELR", "GLIBC_2.36")
     return MACHINES[number], Needs(newest(listing, "GLIBC"), newest(listing, "GLIBCXX"))
 
 
@@ -123,4 +125,5 @@ def stripped_simulator(path: Path, server: Binary, scratch: Path) -> bytes:
     expected, got = (f"{program.version} for {program.target}" for program in (server, simulator))
     if got != expected:
         raise Trouble(f"{path} is not the simulator of this release: expected {expected}, got {got}")
+    simulator.check()
     return simulator.stripped(scratch)

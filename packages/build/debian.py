@@ -60,7 +60,8 @@ def make(release: Release) -> Path:
     ]
     tree = release.scratch / "deb"
     lay_out([*files, *about], tree)
-    path = release.output / f"{NAME}_{debian_version(release.version)}_{release.machine.debian}.deb"
+    # The name keeps the hyphen, since GitHub would turn a tilde into a dot. dpkg reads the version from the package itself.
+    path = release.output / f"{NAME}_{release.version}_{release.machine.debian}.deb"
     packed = ["-Znone"] if release.quick else ["-Zxz"]
     run("dpkg-deb", "--root-owner-group", *packed, "--build", tree, path, SOURCE_DATE_EPOCH=str(release.time))
     return path

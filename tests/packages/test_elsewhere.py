@@ -83,7 +83,7 @@ def test_the_wheel_outside_the_environment_of_the_interpreter(tmp_path: Path, th
 def test_the_npm_package_in_a_fresh_folder(tmp_path: Path, the: Callable[[str], Path]) -> None:
     if not shutil.which("npm"):
         pytest.skip("there is no npm here; install Node.js 20 or newer")
-    install = ["npm", "install", "--offline", "--no-audit", "--no-fund", "--prefix", tmp_path, the("*.tgz")]
+    install = ["npm", "install", "--offline", "--no-audit", "--no-fund", "--prefix", tmp_path, the("mainstay-server-*.tgz")]
     subprocess.run(install, check=True, stdout=subprocess.DEVNULL)
     told = subprocess.run(["node", "-p", "require('mainstay-server').path"], cwd=tmp_path, capture_output=True, text=True, check=True).stdout.strip()
     assert told == str(tmp_path / "node_modules" / "mainstay-server" / "bin" / "mainstay")
@@ -95,7 +95,7 @@ def test_the_npm_package_in_a_fresh_folder(tmp_path: Path, the: Callable[[str], 
 def test_the_npm_package_below_the_environment_of_the_sdk(tmp_path: Path, the: Callable[[str], Path]) -> None:
     if not (SDK / "@temporalio" / "testing").exists():
         pytest.skip("there is no TypeScript SDK here: npm --prefix tests/typescript install")
-    subprocess.run(["npm", "install", "--offline", "--no-audit", "--no-fund", "--prefix", tmp_path, the("*.tgz")], check=True)
+    subprocess.run(["npm", "install", "--offline", "--no-audit", "--no-fund", "--prefix", tmp_path, the("mainstay-server-*.tgz")], check=True)
     program = """
 const mainstay = require('mainstay-server');
 const { TestWorkflowEnvironment } = require('@temporalio/testing');

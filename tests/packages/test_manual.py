@@ -74,6 +74,10 @@ def test_install(site: dict[str, Terminal], the: Callable[[str], Path]) -> None:
         node.repeat("mainstay backup restore /var/backups/mainstay/archive --data-dir /root/restored")
         assert "orders" in node.type("mainstay data history /root/restored order-17")
 
+        # These machines have no npm. test_npm_platforms.py runs both blocks.
+        for _ in range(2):
+            page.take("Share a lock file between platforms")
+
 
 def test_security(site: dict[str, Terminal]) -> None:
     page, desk = Page("security.md"), site["desk"]

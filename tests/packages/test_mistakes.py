@@ -1,9 +1,11 @@
 """What goes wrong when people install a server, and the sentence that they read."""
 
+import platform
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from machine import Machine, Root
 
 TOP = Path(__file__).resolve().parents[2]
@@ -22,6 +24,21 @@ def test_what_is_no_server_is_not_packed(tmp_path: Path) -> None:
     assert dist("--output", tmp_path, "--binary", text) == f"dist: {text} is no program for 64-bit Linux or for macOS on ARM; give a built server"
     assert "cannot be read" in dist("--output", tmp_path, "--binary", tmp_path / "none")
     assert "is no server of ours" in dist("--output", tmp_path, "--binary", "/bin/true")
+
+
+@pytest.mark.skipif(platform.machine() != "x86_64" or platform.libc_ver()[1] < "2.36", reason="the programs need glibc 2.36 on x86-64")
+@pytest.mark.parametrize(("call", "flags"), [("arc4random()", []), ("0", ["-pie", "-Wl,-z,pack-relative-relocs"])])
+def test_a_program_that_needs_a_newer_glibc_is_not_packed(tmp_path: Path, call: str, flags: list[str]) -> None:
+    def program(name: str, call: str, flags: list[str]) -> Path:
+        source = f'#include <stdio.h>\n#include <stdlib.h>\nint main(void) {{ puts("{name} 0.3.0"); {call}; }}'
+        subprocess.run(["cc", "-x", "c", "-", "-o", tmp_path / name, *flags], input=source, text=True, check=True)
+        return tmp_path / name
+
+    server = program("mainstay", call, flags)
+    assert dist("--output", tmp_path, "--binary", server).startswith(f"dist: {server} needs glibc 2.36, and Ubuntu 22.04 has 2.35")
+
+    server, simulator = program("mainstay", "0", []), program("mainstay-sim", call, flags)
+    assert dist("--output", tmp_path, "--binary", server, "--simulator", simulator).startswith(f"dist: {simulator} needs glibc 2.36")
 
 
 def test_a_second_server_a_taken_port_and_a_directory_of_somebody_else(machine: Machine, the: Callable[[str], Path]) -> None:

@@ -1,4 +1,4 @@
-"""Installs the tarball, the wheel and the npm package of a folder on this machine, and runs the demo on each. Also runs on macOS.
+"""Installs the tarball, the wheel and the npm packages of a folder on this machine, and runs the demo on each. Also runs on macOS.
 
     tests/venv python tests/platforms/smoke.py FOLDER
 """
@@ -17,6 +17,7 @@ sys.path.insert(0, str(TESTS))
 from support import Server
 
 WITHIN_S = 300
+NPM_INSTALL = ["npm", "install", "--offline", "--no-audit", "--no-fund", "--prefix", "."]
 
 
 def the(folder: Path, pattern: str) -> Path:
@@ -36,17 +37,20 @@ def check_sums(packages: Path) -> None:
 
 def main(packages: Path) -> None:
     check_sums(packages)
-    for pattern, install, program in [
-        ("*.tar.gz", ["tar", "--strip-components=1", "-xzf"], "bin/mainstay"),
-        ("*.whl", [sys.executable, "-m", "pip", "install", "--quiet", "--no-index", "--target", "."], "bin/mainstay"),
-        ("*.tgz", ["npm", "install", "--offline", "--no-audit", "--no-fund", "--prefix", "."], "node_modules/.bin/mainstay"),
+    for patterns, install, program in [
+        (["*.tar.gz"], ["tar", "--strip-components=1", "-xzf"], "bin/mainstay"),
+        (["*.whl"], [sys.executable, "-m", "pip", "install", "--quiet", "--no-index", "--target", "."], "bin/mainstay"),
+        (["mainstay-server-*.tgz"], NPM_INSTALL, "node_modules/.bin/mainstay"),
+        # The selector, and the package of this platform.
+        (["npm-mainstay-server-[0-9]*.tgz", "npm-mainstay-server-[a-z]*.tgz"], NPM_INSTALL, "node_modules/.bin/mainstay"),
     ]:
+        files = [the(packages, pattern) for pattern in patterns]
         with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as environment:
-            subprocess.run([*install, the(packages, pattern)], cwd=folder, check=True)
+            subprocess.run([*install, *files], cwd=folder, check=True)
             environment.setenv("MAINSTAY_BIN", f"{folder}/{program}")
             with Server(data_dir=f"{folder}/data") as server:
                 demo(server)
-        print(f"{the(packages, pattern).name} runs the demo")
+        print(f"{files[0].name} runs the demo")
 
 
 if __name__ == "__main__":

@@ -9,13 +9,15 @@ use crate::{Failure, guided, host_paths, run, setup};
 
 /// Builds a server and the simulator, unless a server is given, and packs them.
 pub fn dist(arguments: &[String]) -> Result<(), Failure> {
-    let mut packer = Command::new("python3");
-    packer
-        .arg("packages/build")
-        .arg("--output")
-        .arg(build_directory().join("dist"));
-    let is_given = |word: &String| word == "--help" || word.starts_with("--binary");
-    if !arguments.iter().any(is_given) {
+    let mut packer = packer_command();
+    let needs_no_build =
+        |word: &String| word == "--help" || word == "-h" || word.starts_with("--binary");
+    if !arguments.iter().any(needs_no_build) {
+        // A mistyped flag would otherwise be found only after the builds.
+        run(packer_command()
+            .args(["--check-flags", "--binary", "not-built-yet"])
+            .args(arguments))?;
+
         setup::prepare()?;
         let target = Target::of(arguments)?;
         // The training runs the server, and measures it as on Linux.
@@ -33,6 +35,15 @@ pub fn dist(arguments: &[String]) -> Result<(), Failure> {
     }
     // The last of two equal flags counts.
     run(packer.args(arguments))
+}
+
+fn packer_command() -> Command {
+    let mut packer = Command::new("python3");
+    packer
+        .arg("packages/build")
+        .arg("--output")
+        .arg(build_directory().join("dist"));
+    packer
 }
 
 fn build(target: Target, program: &str, profile: &str) -> Result<PathBuf, Failure> {

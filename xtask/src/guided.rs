@@ -16,22 +16,29 @@ const TRAINS_WITHIN: Duration = Duration::from_secs(1800);
 /// Builds the server, and answers where it is. What has not changed since the last time is not done again.
 pub fn build() -> Result<PathBuf, Failure> {
     let directory = target::directory("guided");
-    let (merger, profile) = (
-        llvm_tool("llvm-profdata")?,
-        directory.join("server.profdata"),
-    );
+    let profile = directory.join("server.profdata");
+
+    // The training needs both, but only after the first build.
+    let merger = llvm_tool("llvm-profdata")?;
+    run(Command::new(&merger).args(["merge", "--version"]))?;
+    run(Command::new("go").arg("version"))
+        .map_err(|why| format!("{why}; the training needs Go 1.26 or newer"))?;
+
+    // Each build has a directory of its own. Cargo gives builds whose flags remap paths the same file names, whatever their
+    // other flags are, so in one directory each would replace the other, and the next call would do everything again.
     eprintln!("xtask: building a server that counts");
-    let counting = compile(&directory, "-Cprofile-generate")?;
+    let counting = compile(&directory.join("counting"), "-Cprofile-generate")?;
     let changed = |file: &Path| fs::metadata(file).and_then(|file| file.modified()).ok();
     if changed(&profile) < changed(&counting) {
         train(&counting, &merger, &profile)?;
     }
+
     eprintln!("xtask: building the server by those counts");
-    let server = compile(&directory, &format!("-Cprofile-use={}", profile.display()))?;
+    let use_profile = format!("-Cprofile-use={}", profile.display());
+    let server = compile(&directory.join("trained"), &use_profile)?;
     host_paths::check(&server, &directory).map(|()| server)
 }
 
-/// Both servers are put in the same place.
 fn compile(directory: &Path, flag: &str) -> Result<PathBuf, Failure> {
     let host = Target::host()?;
     run(&mut host.cargo(
