@@ -7,17 +7,22 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mainstay_api::grpc::Frame;
 use mainstay_base::Timestamp;
-use mainstay_migration::{Error, Host, Migration, Options, Phase, Progress, Report, Side};
+use mainstay_migration::{Error, Finding, Host, Migration, Options, Phase, Progress, Report, Side};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use serde_json::{Value, json};
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
+use crate::client::faulty_source::{FaultySource, SourceFaults};
 use crate::client::namespace::Namespace;
-use crate::client::{CALL_TIMEOUT, Client, call, is_calm_since, passing};
+use crate::client::{Client, is_calm_since, passing};
 use crate::violation::{Invariant, ensure};
 
-struct Connections([Client; 2]);
+struct Connections {
+    source: Client,
+    target: Client,
+    proxy: Arc<FaultySource>,
+}
 
 impl Host for Connections {
     fn send(
@@ -26,12 +31,12 @@ impl Host for Connections {
         path: String,
         request: Request<Frame>,
     ) -> BoxFuture<'_, Result<Bytes, Status>> {
-        let client = &self.0[usize::from(side == Side::Target)];
         Box::pin(async move {
-            call(CALL_TIMEOUT, request.into_inner(), |request| {
-                client.send(&path, request)
-            })
-            .await
+            let request = request.get_ref().message();
+            match side {
+                Side::Source => self.proxy.send(&self.source, &path, request).await,
+                Side::Target => self.target.send_encoded(&path, request).await,
+            }
         })
     }
 
@@ -61,67 +66,108 @@ pub(crate) enum Step {
     CopyRest,
     CutOver,
     Abort,
+    /// With `--accept-repeats`.
+    AbortAnyway,
     Finish,
 }
 
 /// The namespace to which a tenant or a script migrates.
 pub(crate) const TARGET: &str = "migrated";
 
-/// Returns the blockers of `--finish`, which do not pass.
-pub(crate) async fn migrate(source: &Namespace, target: &Namespace, step: Step) -> String {
+/// The workflow that the operator leaves at the source with `--skip`, if there is one.
+pub(crate) const SKIPPED: &str = "staying";
+
+/// A step cannot succeed, because the source denies a call. It has how the last process has ended.
+#[derive(Debug)]
+pub(crate) struct Denied(pub(crate) String);
+
+/// Repeats a step until it succeeds, and returns its last report. That has only blockers which the operator expects.
+pub(crate) async fn migrate(
+    source: &Namespace,
+    target: &Namespace,
+    proxy: &Arc<FaultySource>,
+    step: Step,
+) -> Result<Report, Denied> {
     let mut was_killed = false;
     loop {
-        let (began, lifetime) = (
-            trace::now(),
-            if draw(0..3) == 0 {
-                1 << draw(3..13)
-            } else {
-                u64::from(u32::MAX)
-            },
-        );
-        let Ok(ended) = SimRuntime::timeout(
-            Duration::from_millis(lifetime),
-            Box::pin(run(source, target, step)),
-        )
-        .await
-        else {
+        let began = trace::now();
+        let denials_before = proxy.denials();
+        let Some(ended) = unless_killed(Box::pin(run(source, target, proxy, step))).await else {
             was_killed = true;
             continue;
         };
-        trace::event(format!("migrate {step:?}: {ended:?}"));
-        let is_explained = match &ended {
-            Ok(blockers)
-                if blockers.is_empty()
-                    || (step == Step::Finish && !blockers.contains("still lists")) =>
-            {
-                return blockers.clone();
+
+        let ending = match &ended {
+            Ok(report) => format!("migrate {step:?}: {:?}", report.blockers.listed),
+            Err(error) => format!("migrate {step:?}: {error:?}"),
+        };
+        trace::event(ending.clone());
+
+        let is_expected = |blocker: &Finding| is_expected(blocker, step, &proxy.faults);
+        let is_transient = match &ended {
+            Ok(report) if report.blockers.listed.iter().all(is_expected) => {
+                return Ok(report.clone());
             }
             // The servers' clocks may be ahead.
-            Ok(blockers) => blockers.contains("it still uses the source") || !is_calm_since(began),
-            Err(Error::Call { status, .. })
-                if was_killed
-                    && ["has another", "deleted meanwhile"]
-                        .iter()
-                        .any(|it| status.message().contains(it)) =>
-            {
-                true
-            }
-            Err(Error::Call { method, status, .. }) => {
-                !is_calm_since(began)
-                    && (passing(method, status) || status.message().contains("has another"))
-            }
-            Err(Error::Refused(_)) => false,
+            Ok(_) => ending.contains("it still uses the source") || !is_calm_since(began),
+            Err(error) => is_transient(error, began, was_killed),
         };
-        ensure(is_explained, Invariant::ValidRequestsSucceed, || {
-            format!("migrate {step:?}: {ended:?}")
-        });
+        if !is_transient && proxy.denials() > denials_before {
+            return Err(Denied(ending));
+        }
+
+        ensure(is_transient, Invariant::ValidRequestsSucceed, || ending);
         SimRuntime::sleep(Duration::from_millis(500)).await;
     }
+}
+
+/// Runs one process of the command. A third of them are killed, after 8 ms to 8 s.
+pub(super) async fn unless_killed<T>(process: impl Future<Output = T> + Send) -> Option<T> {
+    let lifetime_ms = if draw(0..3) == 0 {
+        1 << draw(3..14)
+    } else {
+        u64::from(u32::MAX)
+    };
+    let lifetime = Duration::from_millis(lifetime_ms);
+    SimRuntime::timeout(lifetime, process).await.ok()
+}
+
+/// Whether the operator goes on in spite of a blocker, since no repetition would lift it.
+fn is_expected(blocker: &Finding, step: Step, faults: &SourceFaults) -> bool {
+    match step {
+        // The later steps skip it.
+        Step::Prepare => faults.damages_open_run && blocker.id == SKIPPED,
+        // By a source's clock that is behind, a late start looks like a run that the target has deleted. And one activity
+        // may have lost its id to another. The tenant checks that nothing else is missing.
+        Step::Finish => {
+            blocker.id.starts_with("late")
+                && blocker.problem.contains("the target does not have it")
+        }
+        _ => false,
+    }
+}
+
+/// Whether a fault of the cluster, or a late call of a killed process, explains why a process has failed.
+pub(super) fn is_transient(error: &Error, began: Duration, was_killed: bool) -> bool {
+    let Error::Call { method, status, .. } = error else {
+        return false;
+    };
+    // Only the faulty source answers so.
+    if [Code::DataLoss, Code::Unimplemented].contains(&status.code()) {
+        return false;
+    }
+
+    let is_overtaken = status.message().contains("has another");
+    if was_killed && (is_overtaken || status.message().contains("deleted meanwhile")) {
+        return true;
+    }
+    !is_calm_since(began) && (passing(method, status) || is_overtaken)
 }
 
 async fn load(
     source: &Namespace,
     target: &Namespace,
+    proxy: &Arc<FaultySource>,
     is_dry_run: bool,
 ) -> Result<Migration, Error> {
     let options = Options {
@@ -132,13 +178,12 @@ async fn load(
         closed_since: Some(Timestamp::from_nanos(1)),
         is_dry_run,
     };
-    Migration::load(
-        Arc::new(Connections(
-            [source, target].map(|it| it.reconnected().client),
-        )),
-        options,
-    )
-    .await
+    let connections = Connections {
+        source: source.reconnected().client,
+        target: target.reconnected().client,
+        proxy: Arc::clone(proxy),
+    };
+    Migration::load(Arc::new(connections), options).await
 }
 
 /// One process that takes the steps which a script names. Answers its report.
@@ -147,6 +192,7 @@ pub(crate) async fn try_steps(source: &Namespace, steps: &str) -> Value {
         let mut migration = load(
             source,
             &source.sibling(TARGET),
+            &Arc::new(FaultySource::new(SourceFaults::default())),
             steps.starts_with("dry-run"),
         )
         .await?;
@@ -183,15 +229,21 @@ pub(crate) async fn try_steps(source: &Namespace, steps: &str) -> Value {
     )
 }
 
-async fn run(source: &Namespace, target: &Namespace, step: Step) -> Result<String, Error> {
-    let mut migration = load(source, target, false).await?;
+async fn run(
+    source: &Namespace,
+    target: &Namespace,
+    proxy: &Arc<FaultySource>,
+    step: Step,
+) -> Result<Report, Error> {
+    let mut migration = load(source, target, proxy, false).await?;
     match step {
         Step::Abort => migration.abort(false).await?,
+        Step::AbortAnyway => migration.abort(true).await?,
         Step::Finish => migration.finish().await?,
         _ if migration.phase() == Phase::Open => {}
         _ => {
             if step != Step::Prepare {
-                migration.skip("staying").await?;
+                migration.skip(SKIPPED).await?;
             }
             migration.begin().await?;
             if step == Step::Prepare {
@@ -204,12 +256,5 @@ async fn run(source: &Namespace, target: &Namespace, step: Step) -> Result<Strin
             }
         }
     }
-    Ok(migration
-        .report()
-        .blockers
-        .listed
-        .iter()
-        .map(|blocker| format!("{blocker:?}"))
-        .collect::<Vec<_>>()
-        .concat())
+    Ok(migration.report())
 }

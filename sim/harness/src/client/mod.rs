@@ -5,6 +5,7 @@ pub(crate) mod balancer;
 mod channel;
 pub(crate) mod credentials;
 mod errors;
+pub(crate) mod faulty_source;
 pub(crate) mod migrate;
 pub(crate) mod namespace;
 pub(crate) mod tally;
@@ -208,6 +209,14 @@ impl Client {
         let mut grpc = self.raw.clone().max_decoding_message_size(usize::MAX);
         grpc.unary(request, path.parse().expect("a valid path"), BytesCodec)
             .await
+    }
+
+    /// The same with the usual deadline.
+    pub(crate) async fn send_encoded(&self, path: &str, request: &[u8]) -> Result<Bytes, Status> {
+        call(CALL_TIMEOUT, Frame::of_encoded(request), |request| {
+            self.send(path, request)
+        })
+        .await
     }
 
     /// Sends any request, which may be denied.

@@ -590,7 +590,8 @@ fn add_migration(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         && !has_engine_bug(shape)
         && one_in(prng, 6)
     {
-        shape.tenants.push(Tenant::draw_migration(prng, span));
+        let tenant = Tenant::draw_migration(prng, span, shape.level);
+        shape.tenants.push(tenant);
     }
 }
 

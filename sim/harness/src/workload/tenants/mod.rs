@@ -63,6 +63,7 @@ use invalid_operations::InvalidOperations;
 use large_inputs::LargeInputs;
 use life_cycle::LifeCycle;
 use limits::Limits;
+use migration::Migration;
 use nexus::Nexus;
 use overload::Overload;
 use priorities::Priorities;
@@ -128,7 +129,7 @@ pub enum Kind {
     /// A steady stream of tasks, with a worker at every node.
     HotQueue,
     /// A namespace that moves to another one while it works.
-    Migration,
+    Migration(Migration),
     /// Runs that move to an object store after a retention of seconds.
     Archival,
     /// Parents that start children and signal other workflows without a pause, while a shard is split.
@@ -180,7 +181,7 @@ impl Kind {
             Self::TimeSkipping(_) => "time-skipping",
             Self::LargeInputs(_) => "large-inputs",
             Self::LargeResults => "large-results",
-            Self::Migration => "migration",
+            Self::Migration(_) => "migration",
             Self::Archival => "archival",
             Self::HotQueue => "hot-queue",
             Self::FanOut(_) => outbox_mistakes::NAMESPACE,
@@ -234,7 +235,8 @@ impl Tenant {
             Kind::LargeInputs(LargeInputs::draw(prng)),
             Kind::LargeResults,
             Kind::HotQueue,
-            Kind::Migration,
+            // It draws from a copy, so that the seeds of the later kinds stay what they are.
+            Kind::Migration(Migration::draw(&mut prng.clone(), features::NEWEST)),
             Kind::Archival,
             Kind::FanOut(FanOut::draw(prng, shards)),
             Kind::SignalOrder(SignalOrder::draw(prng)),
@@ -358,10 +360,10 @@ impl Tenant {
     }
 
     /// The tenant of `mainstay migrate`.
-    pub fn draw_migration(prng: &mut Prng, span: Duration) -> Self {
+    pub fn draw_migration(prng: &mut Prng, span: Duration, level: u32) -> Self {
         Self {
             at: Duration::from_micros(prng.below(span.as_micros() as u64 / 4)),
-            kind: Kind::Migration,
+            kind: Kind::Migration(Migration::draw(prng, level)),
         }
     }
 
@@ -418,7 +420,7 @@ impl Tenant {
     pub fn leaves_work(&self) -> bool {
         matches!(
             self.kind,
-            Kind::Generated(_) | Kind::Model(_) | Kind::Migration | Kind::Archival
+            Kind::Generated(_) | Kind::Model(_) | Kind::Migration(_) | Kind::Archival
         )
     }
 
@@ -458,7 +460,7 @@ impl Tenant {
                 )
                 .await
             }
-            Kind::Migration => {
+            Kind::Migration(_) => {
                 for name in [self.kind.name(), migrate::TARGET] {
                     deletion::delete_namespace(&Namespace::new(name, addresses.clone()), false)
                         .await;
@@ -552,7 +554,7 @@ impl Tenant {
 
             Kind::LargeInputs(it) => it.work(&namespace).await,
             Kind::LargeResults => large_results::work(&namespace).await,
-            Kind::Migration => migration::work(&namespace).await,
+            Kind::Migration(it) => it.work(&namespace).await,
             Kind::HotQueue => hot_queue::work(&namespace).await,
             Kind::FanOut(it) => it.work(&namespace).await,
             Kind::SignalOrder(it) => it.work(&namespace).await,

@@ -1,9 +1,10 @@
 //! What a namespace has beside workflows: settings, a worker deployment and standalone activities. All of it must move.
 
+use mainstay_migration::Findings;
 use mainstay_sim_runtime::draw;
 use serde_json::{Value, json};
 
-use super::check;
+use super::checks::{check, names};
 use crate::models::episode::{Episode, NEVER, expect, merged, one_in, payloads, unique};
 
 /// Reads, each with the pattern of its answer.
@@ -140,7 +141,7 @@ pub(super) async fn use_activity_id(episode: &Episode<'_>, id: &str) {
 }
 
 /// It waits in this namespace, unless `--finish` has named it.
-pub(super) async fn check_activity(episode: &Episode<'_>, expected: &Value, blockers: &str) {
+pub(super) async fn check_activity(episode: &Episode<'_>, expected: &Value, blockers: &Findings) {
     let id = &expected["info"]["activity_id"];
     let shown = episode
         .read(
@@ -151,7 +152,7 @@ pub(super) async fn check_activity(episode: &Episode<'_>, expected: &Value, bloc
     if shown["refused"].is_null() && shown["info"]["activity_type"]["name"] != "earlier" {
         expect(&shown, expected);
     } else {
-        check(blockers.contains(&id.to_string()), || {
+        check(names(blockers, id.as_str().unwrap_or_default()), || {
             format!("the standalone activity {id} is lost")
         });
     }
