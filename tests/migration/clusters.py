@@ -3,10 +3,11 @@
 import asyncio
 import json
 import os
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,6 +27,8 @@ SETTINGS = {
     "system.forceNexusEndpointRefreshOnRead": True,
 }
 SETTINGS_FLAGS = [f"--dynamic-config-value={key}={json.dumps(value)}" for key, value in SETTINGS.items()]
+GLOBAL_NAMESPACES_ENABLED = b"\x48\x01"
+"""Field 9 of the record that Temporal keeps of its cluster, set to true."""
 
 
 def temporal(version: str) -> Path:
@@ -53,6 +56,29 @@ def source_of(kind: str, folder: Path, *, is_durable: bool = False) -> Iterator[
         server.kill()
 
 
+@contextmanager
+def importing_temporal(version: str, folder: Path, *flags: str) -> Iterator[Server]:
+    """Temporal's development server with `clusterMetadata.enableGlobalNamespace`, which the way back needs. It can be restarted.
+
+    It has no flag for that setting, but prefers the value that it finds in its database.
+    """
+    database = folder / f"temporal-{version}.db"
+    server = Server(*SETTINGS_FLAGS, "--sqlite-pragma=journal_mode=wal", "--sqlite-pragma=synchronous=off", *flags,
+                    log=folder / f"temporal-{version}.log", data_dir=database)
+    server._command[0] = str(temporal(version))
+    try:
+        server.start(within_s=120).kill()
+        with closing(sqlite3.connect(database)) as connection, connection:
+            [(metadata,)] = connection.execute("SELECT data FROM cluster_metadata_info")
+            connection.execute("UPDATE cluster_metadata_info SET data = ?", [metadata + GLOBAL_NAMESPACES_ENABLED])
+
+        client = PlainClient(server.start(within_s=120))
+        until(lambda: client.call("DescribeTaskQueue", task_queue={"name": "nobody"}), succeeds, ignoring=grpc.RpcError, within_s=120)
+        yield server
+    finally:
+        server.kill()
+
+
 @dataclass
 class Outcome:
     report: dict
@@ -64,8 +90,9 @@ class Outcome:
 
 
 class Command:
-    def __init__(self, source: str, target: str, *flags: str) -> None:
-        self.words = [binary(), "migrate", "--from", source, "--address", target, "-o", "json", *flags]
+    def __init__(self, source: str, target: str, *flags: str, is_way_back: bool = False) -> None:
+        ends = ["--address", source, "--to", target] if is_way_back else ["--from", source, "--address", target]
+        self.words = [binary(), "migrate", *ends, "-o", "json", *flags]
         self.words += [] if "-n" in flags else ["-n", "default"]
         self.pid = 0
 

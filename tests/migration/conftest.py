@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import grpc
 import pytest
-from clusters import SETTINGS_FLAGS, Command, source_of
+from clusters import SETTINGS_FLAGS, Command, importing_temporal, source_of
 from plain_client import PlainClient
 from support import Server, succeeds, until
 
@@ -19,6 +19,13 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 @pytest.fixture(scope="session")
 def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     with Server(*SETTINGS_FLAGS, log=tmp_path_factory.mktemp("target") / "log") as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def importer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """A real Temporal for the way back."""
+    with importing_temporal("1.32", tmp_path_factory.mktemp("importer")) as server:
         yield server
 
 
