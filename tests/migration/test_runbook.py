@@ -12,14 +12,14 @@ from support import Server, binary
 from support.pages import Page
 
 
-def test_runbook_goes_back_and_then_moves_a_namespace(tmp_path: Path, source: Server, target: Server) -> None:
+def test_runbook_aborts_and_then_moves_a_namespace(tmp_path: Path, source: Server, target: Server) -> None:
     old, new = PlainClient(source, "shop"), PlainClient(target, "shop")
     customer = {"indexed_fields": {"Customer": {"metadata": {"encoding": b"json/plain"}, "data": b'"Ada"'}}}
     run_id = start(old, "order 17/ü", search_attributes=customer)
     await_listed(old, 1)
     with Page("migrating.md") as page:
         *steps, abort = page
-    # Going back is the page's last block, but possible only before the last step.
+    # The abort is the page's last block, but possible only before the last step.
     script = "".join([*steps[:-2], abort, *steps]).replace("--watch 70s", "--watch 1s")
     script = script.replace("temporal.example.com:7233", source.address).replace("mainstay.example.com:7233", target.address)
     assert "example.com" not in script
