@@ -258,6 +258,9 @@ pub const LIMITS_ON_EVERY_WAY_IN: u32 = 5;
 /// A search attribute of any type may hold a list, and filters find each of its items.
 pub const LISTS_IN_ANY_ATTRIBUTE: u32 = 5;
 
+/// A migration can store a run that its cutover has missed, and its record tells such a run from one that was deleted.
+pub const MISSED_RUNS: u32 = 5;
+
 /// A namespace can choose the rules of its filters. Earlier releases would ignore the choice, and find other rows.
 pub const FILTER_RULES: u32 = 5;
 

@@ -32,13 +32,16 @@ pub fn ensure_not_held(namespace: &NamespaceRecord) -> Result<(), Error> {
 
 /// Handles `ImportCopy`: stores or removes the copy of a run, links a run to its schedule, or stores the copy of a schedule.
 pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyResult<Reply> {
-    // A migration copies in numbered passes. A late command of an earlier pass must not overwrite a newer copy, and no
-    // command may change a namespace that has been opened to clients.
+    // A migration copies in numbered passes. A late command of an earlier pass must not overwrite a newer copy, and only a
+    // run that the cutover has missed may be added to a namespace that has been opened to clients.
     // It is not open yet in the phase `Copying`, nor in `Fenced`, in which the source is being stopped.
     let namespace = tx.namespace()?;
+    let phases = match &command.change {
+        Some(Change::MissedRun(_)) => [Phase::Open, Phase::Finishing],
+        _ => [Phase::Copying, Phase::Fenced],
+    };
     let takes_copy = namespace.migration.as_ref().is_some_and(|migration| {
-        matches!(migration.phase(), Phase::Copying | Phase::Fenced)
-            && command.pass >= migration.pass
+        phases.contains(&migration.phase()) && command.pass >= migration.pass
     });
     if !takes_copy {
         let text = format!(
@@ -50,6 +53,7 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyRes
 
     match &command.change {
         Some(Change::Run(run)) => copy::put(tx, run)?,
+        Some(Change::MissedRun(missed)) => copy::put_missed(tx, missed)?,
         Some(Change::RemovedRunId(id)) => {
             let id = id.parse().map_err(|_| Error::invalid("Invalid RunId."))?;
             copy::remove(tx, id)?;

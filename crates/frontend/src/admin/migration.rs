@@ -5,7 +5,7 @@ use mainstay_api::admin::{
     GetMigrationRequest, GetMigrationResponse, ImportCopyRequest, ImportCopyResponse,
     MigrationLimits, PutMigrationRequest, PutMigrationResponse,
 };
-use mainstay_api::log::{ImportCopy, ScheduleCopy, command::Op, import_copy::Change};
+use mainstay_api::log::{ImportCopy, MissedRun, ScheduleCopy, command::Op, import_copy::Change};
 use mainstay_api::record::migration_record::Phase;
 use mainstay_api::record::{MigrationRecord, NamespaceRecord, ScheduledBy};
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
@@ -78,7 +78,11 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         r: PutMigrationRequest,
     ) -> CallResult<PutMigrationResponse> {
         let namespace = self.migration_target(&r.namespace).await?;
-        let next = r.migration.unwrap_or_default();
+        let mut next = r.migration.unwrap_or_default();
+        // The log would drop these fields, and a repeated request would no longer equal the stored record.
+        if self.0.service.feature_level() < features::MISSED_RUNS {
+            next.forget_cutover();
+        }
 
         check_id(&namespace, &r.namespace_id)?;
         validate::at_most("migration", next.encoded_len(), "bytes", MIGRATION_SIZE_MAX)?;
@@ -176,7 +180,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let blobs = self.0.blobs(&namespace);
 
         match &mut copy.change {
-            Some(Change::Run(run)) => {
+            Some(Change::Run(run) | Change::MissedRun(MissedRun { run: Some(run), .. })) => {
                 validate::workflow_id(&entity, blobs.existing_id_length())?;
                 // This comes first, since it bounds the memory that decoding an event takes.
                 mainstay_engine::check_copy_under(&entity, run, blobs.limits, blobs.level)?;
@@ -198,7 +202,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                     .await?;
             }
             // Links to a schedule are made by `link_schedule`, and never come from a client.
-            Some(Change::ScheduledBy(_)) | None => {
+            Some(Change::ScheduledBy(_) | Change::MissedRun(_)) | None => {
                 return Err(invalid("copy must have run, removed_run_id or schedule"));
             }
         }

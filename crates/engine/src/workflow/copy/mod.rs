@@ -3,6 +3,7 @@
 //! Unlike `import`, a copy keeps the run id and writes no event. (Design: docs/internals/migration.md.)
 
 mod activities;
+mod missed;
 mod read;
 mod unrecorded;
 
@@ -22,6 +23,7 @@ use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::workflow_task;
 use crate::workflow::{lifecycle, reset, time_skipping};
 use crate::{ApplyResult, Error};
+pub(crate) use missed::put_missed;
 use read::{CheckedCopy, Closed};
 pub use read::{check, check_under};
 
