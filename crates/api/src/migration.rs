@@ -1,7 +1,7 @@
 //! What the server and `mainstay migrate` agree on.
 
-use crate::record::NamespaceRecord;
 use crate::record::migration_record::Phase;
+use crate::record::{MigrationRecord, NamespaceRecord};
 
 /// The identity in the command's requests.
 pub const IDENTITY: &str = "mainstay migrate";
@@ -16,5 +16,14 @@ impl NamespaceRecord {
                 Phase::Copying | Phase::Fenced | Phase::Aborted
             )
         })
+    }
+}
+
+impl MigrationRecord {
+    /// Clears what the cutover has noted for `--finish`, which a cluster below feature level 5 cannot store.
+    pub fn forget_cutover(&mut self) {
+        self.roster.clear();
+        self.roster_since_ns = 0;
+        self.list_lag_ns = 0;
     }
 }

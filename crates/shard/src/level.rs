@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use mainstay_api::log::{
     ActivityTarget, Command, ConfiguredLimits, DeliverMessages, Entry, activity_target::Target,
-    change_deployment, command::Op, put_access,
+    change_deployment, command::Op, import_copy::Change, put_access,
 };
 use mainstay_api::operations::OpSpec;
 use mainstay_api::record::entity_message::Body;
@@ -116,6 +116,14 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         && let Some(Op::PutReplicas(put)) = &mut command.op
     {
         put.includes_split_target = false;
+    }
+
+    if level < features::MISSED_RUNS
+        && let Some(Op::PutNamespace(put)) = &mut command.op
+        && let Some(namespace) = &mut put.namespace
+        && let Some(migration) = &mut namespace.migration
+    {
+        migration.forget_cutover();
     }
 
     if level < features::TOKEN_SOURCES
@@ -253,6 +261,12 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
                 && matches!(change.change, Some(change_deployment::Change::Copy(_))) =>
         {
             lagging()
+        }
+        Op::ImportCopy(copy)
+            if level < features::MISSED_RUNS
+                && matches!(copy.change, Some(Change::MissedRun(_))) =>
+        {
+            too_low("moving a missed run needs", features::MISSED_RUNS)
         }
         Op::PutArchive(archive) if level < features::STANDBY_FENCE && archive.every_s != 0 => {
             too_low(
