@@ -1,470 +1,286 @@
-//! The end of the source. All its runs are terminated first, since only then can nothing more arrive. Then each history is compared with
-//! the target's: what follows their common prefix has reached the source alone.
+//! The end of the source. All its runs are terminated first, since only then can nothing more arrive. Then each history is
+//! compared with the target's. A run that the cutover has missed is moved before it is terminated.
+//!
+//! The first termination ends the way back, so the calls that this step needs are tried before it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
 use futures_util::{FutureExt, TryStreamExt};
-use mainstay_api::RawHistory;
-use mainstay_api::admin::ImportWorkflowRequest;
 use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
-use mainstay_api::temporal::enums::v1::{EventType, WorkflowIdReusePolicy};
-use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as A};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_api::time::{duration, nanos, time_ns};
-use mainstay_base::limits::IMPORT_SIZE_MAX;
-use mainstay_base::sometimes;
+use mainstay_api::time::time_ns;
 use mainstay_base::sync::lock;
-use mainstay_nexus::operation_token;
 
-use crate::passes::{LIST_LAG, RunList, SETTLE_TIMEOUT};
-use crate::run_checks::author;
-use crate::runs::{Run, decoded, execution};
+use crate::leftovers::RESTORE_ACCESS;
+use crate::list_lag::{Lag, MARKER};
+use crate::missed::Move;
+use crate::passes::{RunList, SETTLE_TIMEOUT};
+use crate::runs::{READ_AGAIN_AFTER, READS_MIN, Run, execution};
 use crate::server::{call, found, request};
-use crate::{Migration, Result};
+use crate::{Error, Migration, Phase, Result};
 
 /// The reason that terminations at the source, and imports at the target, record.
 pub(crate) const REASON: &str = "moved to Mainstay";
-/// The remedy of most blockers of this step.
-const COMPARE: &str = "compare its histories at the source and the target";
-/// More than Temporal lets a history have.
-const HISTORY_BYTES_MAX: usize = 3 * IMPORT_SIZE_MAX;
-/// The events by which a run acts on another workflow or a service.
-const ASKS_OTHERS: [EventType; 4] = [
-    EventType::StartChildWorkflowExecutionInitiated,
-    EventType::SignalExternalWorkflowExecutionInitiated,
-    EventType::RequestCancelExternalWorkflowExecutionInitiated,
-    EventType::NexusOperationScheduled,
-];
+const TERMINATE_BY_HAND: &str = "allow that call and repeat the command. Or terminate them with the reason \"moved to Mainstay\", \
+                                 and repeat it with --accept-leftovers";
+const REVOKE_ACCESS: &str = "revoke the access of clients to the source";
+
+/// What to do with each run of a list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Visit {
+    Terminate,
+    Reconcile,
+}
 
 impl Migration {
     /// Ends all work at the source, except that of the workflows that the user has chosen to skip, and passes on to the
-    /// target what has reached only the source.
+    /// target what has reached only the source. A part that the source refuses is a blocker, and the others are still done.
     pub(crate) async fn drain_source(&self) -> Result<()> {
-        // Skipped workflows stay at the source with their descendants.
-        let leaves_work = !lock(&self.record).skipped_roots.is_empty();
-        if !leaves_work {
-            // Deprecate the namespace first, or a signal-with-start would replace each terminated run.
-            call!(self.source, api::DeprecateNamespaceRequest {}).await?;
+        self.verify_source().await?;
+        // A deprecated namespace takes no marker, so the lag of its lists is measured before that.
+        self.measure_lag().await?;
+
+        if self.phase() == Phase::Open {
+            let tried = self.try_calls().await;
+            self.block_if_failed("--finish cannot begin", RESTORE_ACCESS, tried)?;
+            if self.is_blocked() && !self.accepts_leftovers {
+                // The migration can still be aborted. Signals need not wait for that decision.
+                return self.reconcile_runs().await;
+            }
+            self.begin_finishing().await?;
         }
 
-        self.pause_schedules().await?;
-        // This is false if the source still lists open runs after a timeout.
-        let has_ended = self.terminate_runs().await?;
-        self.terminate_activities().await?;
+        // Skipped workflows stay at the source with their descendants.
+        let leaves_work = !lock(&self.record).skipped_roots.is_empty();
+        // Deprecate the namespace first, or a signal-with-start would replace each terminated run.
+        let is_deprecated = !leaves_work && self.deprecate().await;
 
-        // Compare each recently closed run, also one just terminated, with its copy, and deliver what the copy lacks.
-        let closed = RunList::ClosedSince(self.last_pass_ns());
-        self.for_each_run(closed, &|info| {
-            self.reconcile(info.execution.unwrap_or_default()).boxed()
-        })
-        .await?;
+        let paused = self.pause_schedules().await;
+        self.block_if_failed("schedules may still act", RESTORE_ACCESS, paused)?;
+
+        let terminated = self.terminate_runs(is_deprecated).await;
+        let has_ended = matches!(terminated, Ok(true));
+        self.block_if_failed(
+            "runs may stay open",
+            TERMINATE_BY_HAND,
+            terminated.map(drop),
+        )?;
+
+        // The lists have caught up by now, also those of activities and schedules.
+        let terminated = self.terminate_activities().await;
+        self.block_if_failed(
+            "standalone activities may stay open",
+            RESTORE_ACCESS,
+            terminated,
+        )?;
+        let checked = self.check_schedules().await;
+        self.block_if_failed("schedules may be missing", RESTORE_ACCESS, checked)?;
+
+        self.reconcile_runs().await?;
 
         // The skipped workflows stay at the source, and need their activities to run again.
         if leaves_work && has_ended {
-            self.resume_queues().await
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Terminates the source's open runs until its lists show none. Returns false, and reports a blocker,
-    /// if they still show some after [`SETTLE_TIMEOUT`].
-    async fn terminate_runs(&self) -> Result<bool> {
-        let has_listed_run = &AtomicBool::new(false);
-        let terminate = |id: WorkflowExecution| async move {
-            let may_be_skipped = !lock(&self.record).skipped_roots.is_empty();
-            if may_be_skipped
-                && self
-                    .source
-                    .describe(&id)
-                    .await?
-                    .is_some_and(|run| self.is_skipped(&run))
-            {
-                return Ok(());
-            }
-
-            has_listed_run.store(true, Ordering::Relaxed);
-            let response = call!(
-                self.source,
-                api::TerminateWorkflowExecutionRequest {
-                    workflow_execution: Some(id),
-                    identity: IDENTITY.into(),
-                    reason: REASON.into()
-                }
-            )
-            .await;
-            if found(response)?.is_some() {
-                lock(&self.report).terminated_runs += 1;
-            }
-            Ok(())
-        };
-
-        // Lists lag, so only two empty rounds in a row count. The timeout begins after the first round.
-        let mut deadline = None;
-        let mut empty_rounds = 0;
-        while deadline.is_none_or(|deadline| self.host.uptime() < deadline) {
-            self.for_each_run(RunList::Open, &|info| {
-                terminate(info.execution.unwrap_or_default()).boxed()
-            })
-            .await?;
-
-            if has_listed_run.swap(false, Ordering::Relaxed) {
-                empty_rounds = 0;
-            } else {
-                empty_rounds += 1;
-            }
-            if empty_rounds == 2 {
-                return Ok(true);
-            }
-
-            deadline.get_or_insert(self.host.uptime() + SETTLE_TIMEOUT.get());
-            self.host.sleep(LIST_LAG.get()).await;
-        }
-
-        self.block(
-            "namespace",
-            &self.options.source,
-            "the source still lists open runs",
-            "stop its clients and workers, and repeat the command",
-        );
-        Ok(false)
-    }
-
-    /// Compares a closed run of the source with its copy at the target. What a client or worker has caused only at the
-    /// source is delivered to the target if it is a signal or a cancel request. Anything else, or a refusal, is
-    /// reported as a blocker, which keeps the migration's next phase from beginning.
-    async fn reconcile(&self, id: WorkflowExecution) -> Result<()> {
-        let Some(run) = self
-            .source
-            .describe(&id)
-            .await?
-            .filter(|run| !self.is_skipped(run))
-        else {
-            return Ok(());
-        };
-
-        let history_bytes = run
-            .info
-            .history_size_bytes
-            .clamp(0, HISTORY_BYTES_MAX as i64) as usize;
-        // The quota bounds the memory of all histories that are being read. It has one tenant, with an empty name.
-        let _memory = self.histories.reserve("", history_bytes).await;
-        let Some(events) = found(self.source.history(&run, HISTORY_BYTES_MAX).await)? else {
-            return Ok(());
-        };
-        if (events.len() as i64) < run.info.history_length {
-            self.block(
-                "workflow",
-                &id.workflow_id,
-                &format!("only the first {} of its events were read", events.len()),
-                COMPARE,
-            );
-        }
-
-        // These leading events need no delivery. `adopt` handles a run of which the target has no copy.
-        let settled_events = match found(self.common_prefix(&id, &events).await)? {
-            Some(length) => length,
-            None => self.adopt(&run, &events).await?,
-        };
-
-        // Only events that a client or a worker has caused have an author.
-        for event in decoded(events.get(settled_events..).unwrap_or_default()) {
-            let Some(author) = author(&event).map(str::to_owned) else {
-                continue;
-            };
-            let what = format!(
-                "event {} of run {} at the source, {:?} by {author:?}",
-                event.event_id,
-                id.run_id,
-                event.event_type()
-            );
-
-            match self.deliver(&id, event).await {
-                Ok(true) => lock(&self.report).delivered_requests += 1,
-                Ok(false) => self.block(
-                    "workflow",
-                    &id.workflow_id,
-                    &format!("{what}, has happened there alone"),
-                    COMPARE,
-                ),
-                Err(error) => self.block(
-                    "workflow",
-                    &id.workflow_id,
-                    &format!("{what}, cannot be delivered: {}", error.refusal()?),
-                    COMPARE,
-                ),
-            }
-
-            // The events that follow a reset were only reapplied by it, so they are not delivered.
-            if author == mainstay_engine::RESETTER {
-                break;
-            }
+            self.resume_queues().await?;
         }
         Ok(())
     }
 
-    /// Counts the leading `events` that the target's history of this run has too. Fails with NOT_FOUND if
-    /// the target does not have the run.
-    async fn common_prefix(&self, id: &WorkflowExecution, events: &[Bytes]) -> Result<usize> {
-        let mut copied = self.target.list(request!(
-            self.target,
-            api::GetWorkflowExecutionHistoryRequest {
-                execution: Some(id.clone())
-            }
-        ));
-        let mut length = 0;
-        // The import may have changed the first event.
-        while let Some(copy) = copied.try_next().await?
-            && let Some(original) = events.get(length)
-            && (length == 0 || is_same_event(original, &copy))
-        {
-            length += 1;
+    /// Makes the calls that every run needs, for one that does not exist.
+    async fn try_calls(&self) -> Result<()> {
+        let nobody = execution(MARKER, "");
+        for server in [&self.source, &self.target] {
+            server.describe(&nobody).await?;
+            let history = call!(
+                server,
+                api::GetWorkflowExecutionHistoryRequest {
+                    execution: Some(nobody.clone()),
+                    skip_archival: true
+                }
+            );
+            found(history.await)?;
         }
-        Ok(length)
+
+        self.source.runs(RunList::Open).try_next().await?;
+        self.terminate(&nobody).await.map(drop)
     }
 
-    /// Handles a run of the source that the target does not have. Returns how many of its leading events
-    /// need no delivery.
-    ///
-    /// A run that a client started after the cutover, and that this step has terminated, is started again
-    /// at the target.
-    async fn adopt(&self, run: &Run, events: &[Bytes]) -> Result<usize> {
-        let id = &run.id.workflow_id;
-        // This is the cutover: since then no client or worker should have used the source.
-        let stopped_ns = lock(&self.record).stopped_ns;
-        let events_before_cutover = decoded(events)
-            .take_while(|event| time_ns(event.event_time.as_ref()) <= stopped_ns)
-            .count();
-
-        // Only a run that the migration itself has terminated was still open.
-        let last = decoded(&events[events.len().saturating_sub(1)..])
-            .next()
-            .and_then(|event| event.attributes);
-        let was_open = matches!(last, Some(A::WorkflowExecutionTerminatedEventAttributes(a)) if a.identity == IDENTITY);
-        let Some(first) = decoded(events).next() else {
-            return Ok(events_before_cutover);
+    /// Has the source refuse starts. Returns false, with a warning, if it does not let that be done.
+    async fn deprecate(&self) -> bool {
+        let Err(error) = call!(self.source, api::DeprecateNamespaceRequest {}).await else {
+            return true;
         };
-        if !was_open {
-            return Ok(events_before_cutover);
+        let problem = format!("clients can still start workflows at the source: {error}");
+        self.warn("namespace", &self.options.source, &problem, REVOKE_ACCESS);
+        false
+    }
+
+    /// Terminates the source's open runs, until lists that have caught up show no further one. Returns false, and reports a
+    /// blocker, if that takes longer than [`SETTLE_TIMEOUT`].
+    async fn terminate_runs(&self, is_deprecated: bool) -> Result<bool> {
+        self.visit_runs(RunList::Open, Visit::Terminate).await?;
+
+        let deadline = self.host.uptime() + SETTLE_TIMEOUT.get();
+        loop {
+            let lag = self.await_lists().await?;
+            if lag == Lag::TooLong {
+                return Ok(false);
+            }
+            let has_terminated = self.visit_runs(RunList::Open, Visit::Terminate).await?;
+            let has_time = self.host.uptime() < deadline;
+
+            // Temporal's frontends learn of a deprecation within seconds, and take starts until then.
+            let takes_starts_for_now = is_deprecated && lag != Lag::StartRefused;
+            if !has_terminated && !takes_starts_for_now {
+                return Ok(true);
+            }
+            if has_time {
+                continue;
+            }
+
+            let name = &self.options.source;
+            if has_terminated {
+                let remedy = "stop its clients and workers, and repeat the command";
+                self.block(
+                    "namespace",
+                    name,
+                    "the source still lists open runs",
+                    remedy,
+                );
+            } else {
+                let problem = "the source takes starts although its namespace is deprecated";
+                self.warn("namespace", name, problem, REVOKE_ACCESS);
+            }
+            return Ok(!has_terminated);
+        }
+    }
+
+    /// Compares with its copy each run that has closed lately, or that the source still lists as open.
+    async fn reconcile_runs(&self) -> Result<()> {
+        // A row may move from the first list to the second meanwhile, or stay in the first for ever.
+        for list in [RunList::Open, RunList::ClosedSince(self.last_pass_ns())] {
+            self.visit_runs(list, Visit::Reconcile).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether it has terminated a run.
+    async fn visit_runs(&self, list: RunList, visit: Visit) -> Result<bool> {
+        let has_terminated = &AtomicBool::new(false);
+        let visit_one = |id: WorkflowExecution| async move {
+            let mut reads = 1;
+            loop {
+                match Box::pin(self.visit_run(&id, visit)).await {
+                    Ok(is_terminated) => {
+                        has_terminated.fetch_or(is_terminated, Ordering::Relaxed);
+                        return Ok(());
+                    }
+                    Err(error) if error.is_damage() && reads < READS_MIN => reads += 1,
+                    Err(error) if error.is_damage() => {
+                        return self.report_damaged(&id, &error).await;
+                    }
+                    Err(error) => return Err(error.about(&id.workflow_id)),
+                }
+                self.host.sleep(READ_AGAIN_AFTER.get()).await;
+            }
+        };
+
+        self.for_each_run(list, &|info| {
+            visit_one(info.execution.unwrap_or_default()).boxed()
+        })
+        .await?;
+        Ok(has_terminated.load(Ordering::Relaxed))
+    }
+
+    /// Moves a run if it was missed, and then terminates or reconciles it. Returns whether it has terminated it.
+    async fn visit_run(&self, id: &WorkflowExecution, visit: Visit) -> Result<bool> {
+        // The row may be stale, so only the description says whether the run is open.
+        let described = self.source.describe(id).await?;
+        let Some(run) = described.filter(|run| !self.is_skipped(run)) else {
+            return Ok(false);
+        };
+        if visit == Visit::Terminate && !run.is_open() {
+            return Ok(false);
+        }
+        if self.move_if_missed(id).await? == Move::Stuck {
+            return Ok(false);
         }
 
-        if events_before_cutover > 0 {
-            let problem = format!(
-                "its run {} was open at the source, and the target does not have it",
-                run.id.run_id
-            );
+        if visit == Visit::Terminate {
+            return self.terminate(id).await;
+        }
+
+        self.reconcile(&run).await?;
+        if run.is_open() && !self.is_blocked() {
+            // A client has just started or reset it, or its row says that it has closed.
+            let remedy = "stop the source's clients and repeat the command, or terminate it with the reason \"moved to Mainstay\"";
             self.block(
                 "workflow",
-                id,
-                &problem,
-                "nothing, if it has closed and been deleted there; else use `mainstay workflow import`",
+                &id.workflow_id,
+                "it is still open at the source",
+                remedy,
             );
-            return Ok(events_before_cutover);
         }
-
-        // A child, or the successor of another run, was not started by a client.
-        if author(&first).is_none() {
-            return Ok(0);
-        }
-        self.repeat_late_start(run, first, events).await
+        Ok(false)
     }
 
-    /// Repeats at the target a run that a client started at the source after the cutover. If a worker has
-    /// run it, its history is imported; otherwise only its start is sent. Returns how many of its leading
-    /// events need no delivery.
-    async fn repeat_late_start(
-        &self,
-        run: &Run,
-        first: HistoryEvent,
-        events: &[Bytes],
-    ) -> Result<usize> {
-        sometimes!("migration: late start passed on");
-        let id = &run.id.workflow_id;
-        let has_worked =
-            decoded(events).any(|event| event.event_type() == EventType::WorkflowTaskCompleted);
-
-        if has_worked {
-            // Its children were terminated with it, and its requests have reached only the source.
-            if decoded(events).any(|event| ASKS_OTHERS.contains(&event.event_type())) {
-                let problem = format!(
-                    "a worker has run it at the source as run {}, where it has started a child or sent a request to another workflow or service",
-                    run.id.run_id
-                );
-                self.block(
-                    "workflow",
-                    id,
-                    &problem,
-                    "read its history at the source, and repeat at the target what is still needed",
-                );
-                return Ok(events.len());
+    /// Returns whether the run was open.
+    async fn terminate(&self, id: &WorkflowExecution) -> Result<bool> {
+        let response = call!(
+            self.source,
+            api::TerminateWorkflowExecutionRequest {
+                workflow_execution: Some(id.clone()),
+                identity: IDENTITY.into(),
+                reason: REASON.into()
             }
+        );
+        let was_open = found(response.await)?.is_some();
+        if was_open {
+            lock(&self.report).terminated_runs += 1;
+        }
+        Ok(was_open)
+    }
 
-            let is_id_taken = self
-                .target
-                .describe(&execution(id, ""))
-                .await?
-                .is_some_and(|current| current.info.first_run_id != run.id.run_id);
-            if is_id_taken {
-                self.block(
-                    "workflow",
-                    id,
-                    &format!(
-                        "a worker has run it at the source as run {}, and the target has its id",
-                        run.id.run_id
-                    ),
-                    COMPARE,
-                );
-                return Ok(events.len());
-            }
+    /// Reports a run that the source cannot read. It blocks if a client may have reached it since the cutover.
+    async fn report_damaged(&self, id: &WorkflowExecution, error: &Error) -> Result<()> {
+        let run = self.describe_damaged(id).await?;
+        let run = run.unwrap_or_else(|| Run::unknown(id));
+        if self.is_skipped(&run) {
+            return Ok(());
         }
 
-        let adopted = if has_worked {
-            // The last event is the termination by this step.
-            let history = Some(RawHistory {
-                events: events[..events.len() - 1].to_vec(),
-            });
-            call!(
-                self.target,
-                ImportWorkflowRequest {
-                    workflow_id: id.clone(),
-                    history,
-                    request_id: run.id.run_id.clone(),
-                    identity: IDENTITY.into(),
-                    reason: REASON.into()
-                }
-            )
-            .await
-            .map(drop)
+        let problem = format!("the source cannot read its run {}: {error}", id.run_id);
+        let close_ns = time_ns(run.info.close_time.as_ref());
+        if !run.is_open() && close_ns <= lock(&self.record).opened_ns {
+            let remedy = "none is needed: it had closed before the cutover";
+            self.warn("workflow", &id.workflow_id, &problem, remedy);
         } else {
-            self.target
-                .call(&self.start_request(run, first))
-                .await
-                .map(drop)
-        };
-
-        match adopted {
-            Ok(()) => lock(&self.report).delivered_requests += 1,
-            Err(error) => self.block(
-                "workflow",
-                id,
-                &format!(
-                    "its start at the source cannot be repeated: {}",
-                    error.refusal()?
-                ),
-                COMPARE,
-            ),
+            let remedy = "see that the target has it with all that clients have sent to it, and then add --accept-leftovers";
+            self.block("workflow", &id.workflow_id, &problem, remedy);
         }
-        // If only the start was sent, the caller still delivers the signals and cancel requests after the first event.
-        Ok(if has_worked { events.len() } else { 1 })
+        Ok(())
     }
 
-    /// Rebuilds the request that started a run from its first event, for the target.
-    fn start_request(&self, run: &Run, first: HistoryEvent) -> api::StartWorkflowExecutionRequest {
-        let Some(A::WorkflowExecutionStartedEventAttributes(a)) = first.attributes else {
-            return Default::default();
-        };
+    /// Reports a blocker for each schedule of the source that the target lacks.
+    async fn check_schedules(&self) -> Result<()> {
+        let mut listed = self
+            .source
+            .list_if_supported(request!(self.source, api::ListSchedulesRequest {}));
 
-        // With the original request id, the target deduplicates a start that the client has repeated there.
-        let original_request = run
-            .extended
-            .request_id_infos
-            .iter()
-            .find(|(_, request)| request.event_type() == EventType::WorkflowExecutionStarted);
-        // Only what is left of the start delay.
-        let delay_ns = time_ns(run.info.execution_time.as_ref())
-            .saturating_sub(self.now_ns())
-            .min(nanos(a.first_workflow_task_backoff.as_ref()));
-
-        api::StartWorkflowExecutionRequest {
-            request_id: original_request
-                .map_or(&run.id.run_id, |(id, _)| id)
-                .clone(),
-            // No event records the original policy, and this one runs nothing twice.
-            workflow_id_reuse_policy: WorkflowIdReusePolicy::RejectDuplicate as i32,
-            workflow_start_delay: duration(delay_ns)
-                .filter(|_| delay_ns > 0 && a.cron_schedule.is_empty()),
-            workflow_type: a.workflow_type,
-            task_queue: a.task_queue,
-            input: a.input,
-            workflow_execution_timeout: a.workflow_execution_timeout,
-            workflow_run_timeout: a.workflow_run_timeout,
-            workflow_task_timeout: a.workflow_task_timeout,
-            identity: a.identity,
-            retry_policy: a.retry_policy,
-            cron_schedule: a.cron_schedule,
-            memo: a.memo,
-            search_attributes: a.search_attributes,
-            header: a.header,
-            priority: a.priority,
-            versioning_override: a.versioning_override,
-            time_skipping_config: a.time_skipping_config,
-            user_metadata: first.user_metadata,
-            links: first.links,
-            ..request!(
-                self.target,
-                api::StartWorkflowExecutionRequest {
-                    workflow_id: run.id.workflow_id.clone()
-                }
-            )
-        }
-    }
-
-    /// Sends a signal or a cancel request to the workflow's current run. Returns whether the event is one.
-    async fn deliver(&self, run: &WorkflowExecution, event: HistoryEvent) -> Result<bool> {
-        let workflow_execution = Some(execution(&run.workflow_id, ""));
-        // The same event always gets the same id, so repeating this step delivers nothing twice.
-        let request_id = format!("{}:{}", run.run_id, event.event_id);
-
-        match event.attributes {
-            Some(A::WorkflowExecutionSignaledEventAttributes(a)) => {
-                sometimes!("migration: late signal passed on");
-                let signal = api::SignalWorkflowExecutionRequest {
-                    request_id: if a.request_id.is_empty() {
-                        request_id
-                    } else {
-                        a.request_id
-                    },
-                    signal_name: a.signal_name,
-                    input: a.input,
-                    identity: a.identity,
-                    header: a.header,
-                    ..request!(
-                        self.target,
-                        api::SignalWorkflowExecutionRequest {
-                            workflow_execution,
-                            links: event.links
-                        }
-                    )
-                };
-                self.target.call(&signal).await.map(|_| true)
+        while let Some(entry) = listed.try_next().await? {
+            let id = &entry.schedule_id;
+            // The row of a deleted schedule may be stale.
+            if self.target.describe_schedule(id).await?.is_none()
+                && self.source.describe_schedule(id).await?.is_some()
+            {
+                self.block(
+                    "schedule",
+                    id,
+                    "the source has it, and the target does not have it",
+                    "create it at the target, or delete it at the source; then repeat the command",
+                );
             }
-            Some(A::WorkflowExecutionCancelRequestedEventAttributes(a)) => call!(
-                self.target,
-                api::RequestCancelWorkflowExecutionRequest {
-                    workflow_execution,
-                    request_id,
-                    identity: a.identity,
-                    reason: a.cause
-                }
-            )
-            .await
-            .map(|_| true),
-            _ => Ok(false),
         }
+        Ok(())
     }
-}
-
-/// Whether an event of the target is the copy of one of the source.
-fn is_same_event(original: &Bytes, copy: &Bytes) -> bool {
-    // The order of a map's entries differs between two reads, and the import may have marked an operation token.
-    let comparable = |encoded: &Bytes| {
-        let mut event = decoded(std::slice::from_ref(encoded)).next()?;
-        if let Some(A::NexusOperationStartedEventAttributes(started)) = &mut event.attributes {
-            operation_token::unmark(started);
-        }
-        Some(event)
-    };
-    original == copy || comparable(original) == comparable(copy)
 }

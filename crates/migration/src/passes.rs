@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, ready, try_join};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
@@ -15,11 +15,12 @@ use tonic::Code;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::estimate::Sample;
+use crate::list_lag::{MARKER, is_marker};
 use crate::runs::{Pass, execution};
 use crate::server::{Items, Server, call, for_each, request, unless};
 use crate::{Migration, Progress, Result};
 
-/// How long a list of the source may take to show a change.
+/// The least time that the source's lists get to show a change.
 pub(crate) const LIST_LAG: Knob<Duration> =
     Knob::near("migration: lag of lists", Duration::from_secs(3));
 /// Runs that closed so long before the last pass are listed again.
@@ -61,7 +62,7 @@ impl RunList {
 }
 
 impl Server {
-    /// Lists runs. The open ones include those that are paused.
+    /// Lists runs, without the migration's own markers. The open ones include those that are paused.
     pub(crate) fn runs(&self, list: RunList) -> Items<'_, WorkflowExecutionInfo> {
         let matching = |query| {
             self.list(request!(
@@ -71,6 +72,8 @@ impl Server {
                     page_size: PAGE_SIZE.get()
                 }
             ))
+            .try_filter(|info| ready(!is_marker(info)))
+            .boxed()
         };
         let RunList::Open = list else {
             return matching(list.query());
@@ -80,18 +83,6 @@ impl Server {
         let paused = matching(PAUSED.into())
             .filter_map(|item| async { unless(item, &[Code::InvalidArgument]).transpose() });
         matching(list.query()).chain(paused).boxed()
-    }
-
-    /// Counts runs. Unlike [`Server::runs`], it leaves paused runs out of the open ones.
-    pub(crate) async fn count(&self, list: RunList) -> Result<u64> {
-        let response = call!(
-            self,
-            api::CountWorkflowExecutionsRequest {
-                query: list.query()
-            }
-        )
-        .await?;
-        Ok(response.count.max(0).unsigned_abs())
     }
 
     /// For each bucket, the sum of the hashes of its open runs.
@@ -113,6 +104,33 @@ fn bucket_of(run: &WorkflowExecution) -> (usize, u64) {
 }
 
 impl Migration {
+    /// Counts runs of the source. Unlike [`Server::runs`], it leaves paused runs out of the open ones.
+    ///
+    /// Counts serve only the progress, the estimate and the report. So one that fails gives 0 and a warning.
+    pub(crate) async fn count(&self, list: RunList) -> u64 {
+        if self.has_count_failed.load(Ordering::Relaxed) {
+            return 0;
+        }
+
+        let query = match list {
+            RunList::Open => list.query(),
+            RunList::ClosedSince(_) => format!("{} AND WorkflowType != '{MARKER}'", list.query()),
+        };
+        let counted = call!(self.source, api::CountWorkflowExecutionsRequest { query });
+        if let Some(response) = self.briefly(counted).await {
+            return response.count.max(0).unsigned_abs();
+        }
+
+        self.has_count_failed.store(true, Ordering::Relaxed);
+        self.warn(
+            "namespace",
+            &self.options.source,
+            "the source does not count its runs, so the progress, the estimate and the number of closed runs are too low",
+            "none is needed: all runs are copied",
+        );
+        0
+    }
+
     /// Calls `work` for the source's runs, several at a time, and shows the progress. Returns how many
     /// runs there were.
     pub(crate) async fn for_each_run<'a>(
@@ -125,7 +143,7 @@ impl Migration {
         } else {
             "closed runs"
         };
-        let total = self.source.count(list).await?;
+        let total = self.count(list).await;
         let started_at = self.host.uptime();
         let count = AtomicU64::new(0);
 
@@ -164,9 +182,7 @@ impl Migration {
     /// the pause.
     pub(crate) async fn copy_runs_ahead(&self) -> Result<Sample> {
         let listed_until_ns = self.source_time().await?;
-        if !self.options.is_dry_run {
-            self.copy_closed(Pass::Ahead).await?;
-        }
+        self.copy_closed(Pass::Ahead).await?;
 
         // Open runs come last, so that as few as possible change until the final pass.
         let started_at = self.host.uptime();
@@ -186,14 +202,10 @@ impl Migration {
     pub(crate) async fn copy_runs_finally(&self) -> Result<()> {
         // `end_pass` stores this time, so that a later pass need not list the runs that closed long before it.
         let listed_until_ns = self.source_time().await?;
-        let started_at = self.host.uptime();
-        let pass = Pass::Final(started_at + SETTLE_TIMEOUT.get());
-        self.copy_open(pass).await?;
+        let pass = Pass::Final(self.host.uptime() + SETTLE_TIMEOUT.get());
 
-        // Give the lists time to show the last changes before the source was stopped.
-        self.host
-            .sleep((started_at + LIST_LAG.get()).saturating_sub(self.host.uptime()))
-            .await;
+        // The rounds below need lists that show the last changes before the source was stopped.
+        try_join(self.copy_open(pass), self.await_lists()).await?;
 
         for _ in 0..ROUNDS_MAX {
             // Copy the runs that are open on one side only, and then those that have closed since the last pass.
@@ -230,7 +242,7 @@ impl Migration {
     /// Counts the closed runs for the report, and persists that those up to `listed_until_ns` were listed.
     async fn end_pass(&self, listed_until_ns: i64) -> Result<()> {
         let all_closed = RunList::ClosedSince(lock(&self.record).closed_since_ns);
-        let closed = self.source.count(all_closed).await?;
+        let closed = self.count(all_closed).await;
         lock(&self.report).closed_runs = closed;
 
         // After a blocker, the next pass must list the same closed runs again.
@@ -243,13 +255,19 @@ impl Migration {
 
     /// Brings the copy of every open run of the source up to date.
     async fn copy_open(&self, pass: Pass) -> Result<()> {
-        let copy = |info: WorkflowExecutionInfo| {
-            self.copy_run(info.execution.unwrap_or_default(), pass)
-                .map(|result| result.map(drop))
-                .boxed()
+        let stale_rows = &AtomicU64::new(0);
+        let copy = |info: WorkflowExecutionInfo| async move {
+            let copied = self.copy_run(info.execution.unwrap_or_default(), pass);
+            if copied.await?.has_ended {
+                stale_rows.fetch_add(1, Ordering::Relaxed);
+            }
+            Ok(())
         };
-        let count = self.for_each_run(RunList::Open, &copy).await?;
-        lock(&self.report).open_runs = count;
+
+        let rows = self
+            .for_each_run(RunList::Open, &|info| copy(info).boxed())
+            .await?;
+        lock(&self.report).open_runs = rows - stale_rows.load(Ordering::Relaxed);
         Ok(())
     }
 
@@ -261,8 +279,7 @@ impl Migration {
             let run = info.execution.unwrap_or_default();
             let latest = execution(&run.workflow_id, "");
             let closed_current = self
-                .target
-                .describe(&latest)
+                .copy_of(&latest)
                 .await?
                 .filter(|current| !current.is_open());
             if closed_current
@@ -272,16 +289,13 @@ impl Migration {
                 return Ok(());
             }
 
-            let lacks_closed_copy = self
-                .target
-                .describe(&run)
-                .await?
-                .is_none_or(|copy| copy.is_open());
+            let lacks_closed_copy = self.copy_of(&run).await?.is_none_or(|copy| copy.is_open());
             let is_current_older = closed_current.is_some_and(|current| {
                 time_ns(current.info.start_time.as_ref()) < time_ns(info.start_time.as_ref())
             });
             if lacks_closed_copy {
-                has_new_workflow.fetch_or(self.copy_run(run, pass).await?, Ordering::Relaxed);
+                let copied = self.copy_run(run, pass).await?;
+                has_new_workflow.fetch_or(copied.has_new_workflow, Ordering::Relaxed);
             } else if is_current_older {
                 // The run was copied while its predecessor's copy was still open, so it did not become current.
                 self.copy_run(latest, pass).await?;
@@ -304,7 +318,8 @@ impl Migration {
         let copy = |run: WorkflowExecution| async move {
             let (bucket, _) = bucket_of(&run);
             if source[bucket] != target[bucket] {
-                has_new_workflow.fetch_or(self.copy_run(run, pass).await?, Ordering::Relaxed);
+                let copied = self.copy_run(run, pass).await?;
+                has_new_workflow.fetch_or(copied.has_new_workflow, Ordering::Relaxed);
             }
             Ok(())
         };

@@ -93,3 +93,14 @@ pub struct Report {
     /// Findings that do not hold up the next phase.
     pub warnings: Findings,
 }
+
+impl Report {
+    /// Turns the blockers into warnings.
+    pub(crate) fn accept_blockers(&mut self) {
+        let Findings { listed, omitted } = std::mem::take(&mut self.blockers);
+        self.warnings.omitted += omitted;
+        for finding in listed {
+            self.warnings.add(finding);
+        }
+    }
+}

@@ -19,17 +19,17 @@ use tonic::Code;
 use crate::run_checks::{self, Obstacle, SKIP_OR_END};
 use crate::server::{Server, call, found, request};
 use crate::target_limits::RAISE_SETTING;
-use crate::{Migration, Result};
+use crate::{Error, Migration, Result};
 
-const READ_AGAIN_AFTER: Knob<Duration> = Knob::near(
+pub(crate) const READ_AGAIN_AFTER: Knob<Duration> = Knob::near(
     "migration: read a busy run again after",
     Duration::from_millis(500),
 );
-/// A busy run is read at least this many times, even after the pass's deadline.
-const READS_MIN: u32 = 4;
+/// A busy or damaged run is read at least this many times, even after the pass's deadline.
+pub(crate) const READS_MIN: u32 = 4;
 /// The most relatives that are followed from one listed run. It bounds the stack, and ends a cycle in
 /// what the source says.
-const RELATIVES_MAX: usize = 10_000;
+pub(crate) const RELATIVES_MAX: usize = 10_000;
 
 /// Names a run. An empty run id means the workflow's current run.
 pub(crate) fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {
@@ -49,6 +49,26 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    pub(crate) fn new(
+        workflow_id: &str,
+        description: api::DescribeWorkflowExecutionResponse,
+    ) -> Box<Self> {
+        let info = description
+            .workflow_execution_info
+            .clone()
+            .unwrap_or_default();
+        let run_id = info.execution.clone().unwrap_or_default().run_id;
+        Box::new(Self {
+            id: execution(workflow_id, &run_id),
+            info,
+            extended: description
+                .workflow_extended_info
+                .clone()
+                .unwrap_or_default(),
+            description,
+        })
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.info.status(), Status::Running | Status::Paused)
     }
@@ -99,25 +119,7 @@ impl Server {
             )
             .await,
         )?;
-        Ok(description.map(|description| {
-            let info = description
-                .workflow_execution_info
-                .clone()
-                .unwrap_or_default();
-            let id = execution(
-                &run.workflow_id,
-                &info.execution.clone().unwrap_or_default().run_id,
-            );
-            Box::new(Run {
-                id,
-                info,
-                extended: description
-                    .workflow_extended_info
-                    .clone()
-                    .unwrap_or_default(),
-                description,
-            })
-        }))
+        Ok(description.map(|description| Run::new(&run.workflow_id, description)))
     }
 
     /// Reads as many events of a run as its description counts, or fewer if they exceed `bytes_max`. The server may
@@ -162,6 +164,24 @@ pub(crate) enum Pass {
     Final(Duration),
 }
 
+/// What [`Migration::copy_run`] has found.
+#[derive(Default)]
+pub(crate) struct CopyResult {
+    /// Whether a workflow was new to the target.
+    pub(crate) has_new_workflow: bool,
+    /// Whether the run that was asked for is closed or deleted at the source.
+    pub(crate) has_ended: bool,
+}
+
+/// What an attempt to copy a run learns on its way.
+#[derive(Default)]
+struct Seen {
+    /// The runs that must be looked at because of it.
+    relatives: Vec<WorkflowExecution>,
+    /// Whether it is closed or deleted at the source.
+    has_ended: bool,
+}
+
 /// The result of one attempt to copy a run.
 enum Outcome {
     /// Nothing more is to be done for this run.
@@ -178,10 +198,11 @@ enum Outcome {
 impl Migration {
     /// Whether the user has chosen to leave this run's family at the source.
     pub(crate) fn is_skipped(&self, run: &Run) -> bool {
+        // A run that was damaged when it was skipped is named by its own id.
         lock(&self.record)
             .skipped_roots
             .iter()
-            .any(|root| root == run.root_id())
+            .any(|root| root == run.root_id() || *root == run.id.workflow_id)
     }
 
     /// Describes the target's copy of a run. A dry run has no copies.
@@ -195,23 +216,43 @@ impl Migration {
 
     /// Brings the target's copy of a run up to date, and then those of its relatives that must agree with it, such as
     /// its parent, children and successor. A run that cannot be copied becomes a blocker, which keeps the migration's
-    /// next phase from beginning. Returns whether a workflow was new to the target.
-    pub(crate) async fn copy_run(&self, first: WorkflowExecution, pass: Pass) -> Result<bool> {
+    /// next phase from beginning.
+    pub(crate) async fn copy_run(
+        &self,
+        first: WorkflowExecution,
+        pass: Pass,
+    ) -> Result<CopyResult> {
         // The runs that are still to be copied, each with the number of its next read.
-        let mut stack = vec![(first, 1)];
-        let mut has_new_workflow = false;
+        let mut stack = vec![(first.clone(), 1)];
+        let mut result = CopyResult::default();
         let mut followed = 0;
 
         while let Some((run, reads)) = stack.pop() {
-            let mut relatives = Vec::new();
             // A pass ahead runs while the source still works, and leaves busy runs for later. The final one waits.
             let may_wait = match pass {
                 Pass::Ahead => false,
                 Pass::Final(deadline) => self.host.uptime() < deadline || reads < READS_MIN,
             };
 
-            match Box::pin(self.try_copy(&run, pass, &mut relatives)).await? {
-                Outcome::Done { is_new_workflow } => has_new_workflow |= is_new_workflow,
+            let mut seen = Seen::default();
+            let outcome = match Box::pin(self.try_copy(&run, pass, &mut seen)).await {
+                // The source's answer does not tell damage from a passing failure of its database.
+                Err(error) if error.is_damage() && reads < READS_MIN => {
+                    self.host.sleep(READ_AGAIN_AFTER.get()).await;
+                    stack.push((run, reads + 1));
+                    continue;
+                }
+                Err(error) if error.is_damage() => {
+                    Box::pin(self.give_up_damaged(&run, &error, pass, &mut seen)).await?
+                }
+                outcome => outcome.map_err(|error| error.about(&run.workflow_id))?,
+            };
+            if run == first {
+                result.has_ended = seen.has_ended;
+            }
+
+            match outcome {
+                Outcome::Done { is_new_workflow } => result.has_new_workflow |= is_new_workflow,
                 // The target still has the run `stale` of this workflow as open, so that one is copied first.
                 Outcome::Behind(stale) if reads < READS_MIN => {
                     sometimes!("migration: predecessor copied first");
@@ -250,6 +291,7 @@ impl Migration {
                 }
             }
 
+            let relatives = seen.relatives;
             followed += relatives.len();
             if followed > RELATIVES_MAX && !relatives.is_empty() {
                 self.block(
@@ -262,40 +304,81 @@ impl Migration {
                 stack.extend(relatives.into_iter().map(|relative| (relative, 1)));
             }
         }
-        Ok(has_new_workflow)
+        Ok(result)
     }
 
-    /// Makes one attempt to bring the target's copy of a run up to date. Adds to `relatives` the runs that must be
-    /// looked at because of it. An empty run id in `requested` means the workflow's current run.
+    /// Handles a run that the source keeps failing to read. An open one is a blocker unless it is skipped, and a closed one
+    /// is left out.
+    async fn give_up_damaged(
+        &self,
+        requested: &WorkflowExecution,
+        error: &Error,
+        pass: Pass,
+        seen: &mut Seen,
+    ) -> Result<Outcome> {
+        sometimes!("migration: damaged run");
+        let nothing_to_do = Outcome::Done {
+            is_new_workflow: false,
+        };
+        let run = match self.describe_damaged(requested).await? {
+            Some(run) => run,
+            // The current run of a relative. Lists name it by its run id, and then it is dealt with.
+            None if requested.run_id.is_empty() => return Ok(nothing_to_do),
+            None => Run::unknown(requested),
+        };
+        let id = &run.id.workflow_id;
+        let problem = format!("the source cannot read its run {}: {error}", run.id.run_id);
+
+        if !self.is_skipped(&run) {
+            if run.is_open() {
+                let remedy = "leave it behind with --skip, or terminate or delete it at the source";
+                self.block("workflow", id, &problem, remedy);
+                return Ok(nothing_to_do);
+            }
+
+            seen.has_ended = true;
+            let remedy =
+                "none is needed: it has closed, and is left out. No id reuse policy will see it";
+            self.warn("workflow", id, &problem, remedy);
+        }
+
+        let copy = self.copy_of(&run.id).await?;
+        self.remove_open(copy.as_deref(), pass, seen).await
+    }
+
+    /// Removes a copy that is open, which closes it for its relatives.
+    async fn remove_open(
+        &self,
+        copy: Option<&Run>,
+        pass: Pass,
+        seen: &mut Seen,
+    ) -> Result<Outcome> {
+        let copy = copy.filter(|copy| copy.is_open());
+        if let Some(copy) = copy
+            && pass != Pass::Ahead
+        {
+            let children = copy.description.pending_children.iter();
+            seen.relatives.extend(copy.info.parent_execution.clone());
+            seen.relatives
+                .extend(children.map(|child| execution(&child.workflow_id, "")));
+        }
+        self.remove(copy).await
+    }
+
+    /// Makes one attempt to bring the target's copy of a run up to date. An empty run id in `requested` means the
+    /// workflow's current run.
     async fn try_copy(
         &self,
         requested: &WorkflowExecution,
         pass: Pass,
-        relatives: &mut Vec<WorkflowExecution>,
+        seen: &mut Seen,
     ) -> Result<Outcome> {
         let copy = self.copy_of(requested).await?;
-        let Some(run) = self
-            .source
-            .describe(requested)
-            .await?
-            .filter(|run| !self.is_skipped(run))
-        else {
-            // The run is deleted at the source, or skipped. An open copy is removed, which closes it for its relatives.
-            if let Some(copy) = copy
-                .as_ref()
-                .filter(|copy| copy.is_open() && pass != Pass::Ahead)
-            {
-                relatives.extend(copy.info.parent_execution.clone());
-                relatives.extend(
-                    copy.description
-                        .pending_children
-                        .iter()
-                        .map(|child| execution(&child.workflow_id, "")),
-                );
-            }
-            return self
-                .remove(copy.filter(|copy| copy.is_open()).as_deref())
-                .await;
+        let described = self.source.describe(requested).await?;
+        seen.has_ended = described.as_ref().is_none_or(|run| !run.is_open());
+        let Some(run) = described.filter(|run| !self.is_skipped(run)) else {
+            // The run is deleted at the source, or skipped.
+            return self.remove_open(copy.as_deref(), pass, seen).await;
         };
 
         // The description alone may show that the run cannot be copied, as with a pending Nexus operation.
@@ -314,11 +397,16 @@ impl Migration {
             .as_ref()
             .is_none_or(|copy| copy.fingerprint() != run.fingerprint());
         // The final pass must not copy a run while a message between it and a child is under way.
-        if is_final
-            && (has_changed || run.is_open())
-            && let Some(obstacle) = self.check_relations(&run).await?
-        {
-            return Ok(Outcome::Stopped(obstacle));
+        if is_final && (has_changed || run.is_open()) {
+            let obstacle = match self.check_relations(&run).await {
+                Err(error) if error.is_damage() => run.is_open().then(|| {
+                    Obstacle::Lasting(format!("the source cannot read a child of it: {error}"))
+                }),
+                checked => checked?,
+            };
+            if let Some(obstacle) = obstacle {
+                return Ok(Outcome::Stopped(obstacle));
+            }
         }
 
         let is_current = requested.run_id.is_empty();
@@ -334,10 +422,10 @@ impl Migration {
         // A run that has closed may have a successor.
         let has_closed = has_changed && !run.is_open();
         if has_closed && (is_final || copy.is_some()) && !is_current {
-            relatives.push(execution(&run.id.workflow_id, ""));
+            seen.relatives.push(execution(&run.id.workflow_id, ""));
         }
         if is_final {
-            self.add_relatives(&run, has_closed, is_current, relatives)
+            self.add_relatives(&run, has_closed, is_current, &mut seen.relatives)
                 .await?;
         }
 
@@ -381,14 +469,8 @@ impl Migration {
         let history_bytes = run.info.history_size_bytes.clamp(0, IMPORT_SIZE_MAX as i64) as usize;
         // The quota bounds the memory of all histories that are being read. It has one tenant, with an empty name.
         let _memory = self.histories.reserve("", history_bytes).await;
-        let Some(mut events) = found(self.source.history(run, IMPORT_SIZE_MAX).await)? else {
-            return Ok(Some(Outcome::Stopped(Obstacle::Busy(
-                "it is being deleted",
-            ))));
-        };
-        if let Some(first) = events.first_mut() {
-            add_workflow_id(first, id);
-        }
+        let events = self.source.history(run, IMPORT_SIZE_MAX).await;
+        let events = events.map_err(Error::missing_as_damage)?;
 
         // It is a blocker if a client or worker has used the run after the source was to be stopped.
         if is_final {
@@ -400,11 +482,7 @@ impl Migration {
             return Ok(Some(Outcome::Stopped(obstacle)));
         }
 
-        let exact = RunCopy {
-            description: run.description.encode_to_vec().into(),
-            events,
-            is_current,
-        };
+        let exact = exact_copy(run, events, is_current);
 
         // A copy that is not sent, in a dry run or for its size, gets the target's check here, which gives the same
         // text.
@@ -519,6 +597,18 @@ impl Migration {
             relatives.push(copy.id);
         }
         Ok(())
+    }
+}
+
+/// The copy of a run as the target takes it.
+pub(crate) fn exact_copy(run: &Run, mut events: Vec<Bytes>, is_current: bool) -> RunCopy {
+    if let Some(first) = events.first_mut() {
+        add_workflow_id(first, &run.id.workflow_id);
+    }
+    RunCopy {
+        description: run.description.encode_to_vec().into(),
+        events,
+        is_current,
     }
 }
 

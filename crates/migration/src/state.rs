@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -52,12 +53,24 @@ pub struct Migration {
     pub(crate) target: Server,
     /// The id of the namespace at the source.
     pub(crate) source_id: String,
+    /// Whether the source has confirmed `source_id`. If not, that is what the record says.
+    is_source_verified: bool,
     /// The id of the namespace at the target. Empty while it does not exist.
     pub(crate) target_id: String,
     /// Whether the target's namespace has workflows, schedules or activities of its own.
     pub(crate) is_target_occupied: bool,
     /// The root workflows that [`Self::skip`] has named, and that [`Self::begin`] persists.
     pub(crate) newly_skipped: Vec<String>,
+    /// The workflows that [`Self::move_anyway`] has named.
+    pub(crate) moved_anyway: Vec<String>,
+    /// Whether [`Self::accept_leftovers`] was called.
+    pub(crate) accepts_leftovers: bool,
+    /// The run ids at the top of the missed families that cannot move. Held while a family is moved.
+    pub(crate) stuck_families: tokio::sync::Mutex<BTreeSet<String>>,
+    /// How late the source's lists were when that was last measured.
+    pub(crate) list_lag: Mutex<Option<Duration>>,
+    /// Whether the source has failed to count runs, after which it is not asked again.
+    pub(crate) has_count_failed: AtomicBool,
     /// The cached record of the target. Change it only with [`Self::update`].
     pub(crate) record: Mutex<MigrationRecord>,
     pub(crate) report: Mutex<Report>,
@@ -94,16 +107,19 @@ impl Migration {
             Duration::ZERO,
         );
 
-        let source_id = call!(source, api::DescribeNamespaceRequest {})
-            .await?
-            .namespace_info
-            .unwrap_or_default()
-            .id;
         let stored = unless(
             call!(target, GetMigrationRequest {}).await,
             &[Code::NotFound],
         )?
         .unwrap_or_default();
+
+        // A migration that has begun can be ended without the source. Steps that need it call `verify_source`.
+        let described = source.namespace_id().await;
+        let is_source_verified = described.is_ok();
+        let source_id = match (described, &stored.migration) {
+            (Err(_), Some(record)) => record.source_namespace_id.clone(),
+            (described, _) => described?,
+        };
         if stored.namespace_id == source_id {
             return Err(Error::Refused(
                 "the source and the target must be different clusters".into(),
@@ -114,12 +130,9 @@ impl Migration {
             source_namespace_id: source_id.clone(),
             ..<_>::default()
         });
-        if record.source_namespace_id != source_id {
-            return Err(Error::Refused(format!(
-                "namespace {} at the target is a copy of another source: expected namespace id {}, got {source_id}",
-                options.target, record.source_namespace_id
-            )));
-        }
+        check_source(&options, &record.source_namespace_id, &source_id)?;
+        let list_lag = (record.list_lag_ns > 0)
+            .then(|| Duration::from_nanos(record.list_lag_ns.unsigned_abs()));
 
         Ok(Self {
             report: Mutex::new(Report {
@@ -131,9 +144,15 @@ impl Migration {
             source,
             target,
             source_id,
+            is_source_verified,
             target_id: stored.namespace_id,
             is_target_occupied: stored.is_occupied,
             newly_skipped: Vec::new(),
+            moved_anyway: Vec::new(),
+            accepts_leftovers: false,
+            stuck_families: tokio::sync::Mutex::default(),
+            list_lag: Mutex::new(list_lag),
+            has_count_failed: AtomicBool::new(false),
             record: Mutex::new(record),
             target_limits: Mutex::default(),
             deployments: tokio::sync::Mutex::default(),
@@ -141,6 +160,15 @@ impl Migration {
             short_timeouts: Mutex::default(),
             writing: tokio::sync::Mutex::default(),
         })
+    }
+
+    /// Fails unless the source is the one that the migration began with.
+    pub(crate) async fn verify_source(&self) -> Result<()> {
+        if self.is_source_verified {
+            return Ok(());
+        }
+        let described = self.source.namespace_id().await?;
+        check_source(&self.options, &self.source_id, &described)
     }
 
     /// The current phase. `Unspecified` if the migration has not begun.
@@ -266,4 +294,22 @@ impl Migration {
         response.await?;
         Ok(())
     }
+}
+
+impl Server {
+    async fn namespace_id(&self) -> Result<String> {
+        let described = call!(self, api::DescribeNamespaceRequest {}).await?;
+        Ok(described.namespace_info.unwrap_or_default().id)
+    }
+}
+
+/// Fails unless the source's namespace has the id that the record names.
+fn check_source(options: &Options, expected_id: &str, source_id: &str) -> Result<()> {
+    if expected_id == source_id {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "namespace {} at the target is a copy of another source: expected namespace id {expected_id}, got {source_id}",
+        options.target
+    )))
 }

@@ -10,6 +10,7 @@ use mainstay_api::temporal::operatorservice::v1::DeleteNamespaceRequest;
 use mainstay_base::sync::lock;
 use tonic::Code;
 
+use crate::leftovers::RESTORE_ACCESS;
 use crate::runs::execution;
 use crate::server::{call, unless};
 use crate::{Error, Migration, Phase, Result};
@@ -25,6 +26,7 @@ impl Migration {
             &[Phase::Unspecified, Phase::Copying, Phase::Fenced],
             "copied",
         )?;
+        self.verify_source().await?;
         if self.is_target_occupied {
             let name = &self.options.target;
             return Err(Error::Refused(format!(
@@ -68,11 +70,16 @@ impl Migration {
     /// # Errors
     /// If the call fails.
     pub async fn skip(&mut self, id: &str) -> Result<bool> {
-        let described = self.source.describe(&execution(id, "")).await?;
-        if let Some(run) = &described {
-            self.newly_skipped.push(run.root_id().to_owned());
-        }
-        Ok(described.is_some())
+        let root_id = match self.source.describe(&execution(id, "")).await {
+            // The family of a damaged run is not known. If its parent waits for it, that one is named as a blocker too.
+            Err(error) if error.is_damage() => id.to_owned(),
+            described => match described? {
+                Some(run) => run.root_id().to_owned(),
+                None => return Ok(false),
+            },
+        };
+        self.newly_skipped.push(root_id);
+        Ok(true)
     }
 
     /// Copies ahead while the source works, and looks for blockers.
@@ -134,9 +141,13 @@ impl Migration {
                 "the final pass must have ended without blockers".into(),
             ));
         }
+
+        let roster = self.take_roster().await?;
         self.update(&|record| {
             record.set_phase(Phase::Open);
             record.opened_ns = self.now_ns();
+            record.list_lag_ns = self.list_lag_ns();
+            roster.store_in(record);
         })
         .await
     }
@@ -170,6 +181,7 @@ impl Migration {
     /// Otherwise it is held for good: its timers and tasks wait, and commands of clients are refused.
     ///
     /// `accepts_repeats` allows the abort after the target was opened, though the source repeats what was done there.
+    /// A part of the fence that the source refuses to lift is a blocker.
     ///
     /// # Errors
     /// If a call fails, or as [`Self::check_abort`].
@@ -186,19 +198,51 @@ impl Migration {
         })
         .await?;
 
-        self.resume_queues().await?;
-        self.resume_schedules().await?;
+        let was_fenced = lock(&self.record).stopped_ns != 0;
+        if was_fenced {
+            let lifted = self.lift_fence().await;
+            self.block_if_failed("the fence is not lifted", RESTORE_ACCESS, lifted)?;
+        }
 
+        // The record lists the fenced queues, so it stays until they are resumed.
         let was_never_open = lock(&self.record).opened_ns == 0;
-        if was_never_open {
-            self.delete_endpoints().await?;
-            let delete = DeleteNamespaceRequest {
-                namespace_id: self.target_id.clone(),
-                ..<_>::default()
-            };
-            unless(self.target.call(&delete).await, &[Code::NotFound])?;
+        if self.may_end() && was_never_open {
+            match self.delete_target().await {
+                Err(error) if error.is_lasting() => self.warn(
+                    "namespace",
+                    &self.options.target,
+                    &format!("its copy at the target stays held: {error}"),
+                    "delete it there, after the Nexus endpoints that lead into it",
+                ),
+                deleted => deleted?,
+            }
         }
         Ok(())
+    }
+
+    /// Resumes the source's task queues and schedules. If it refuses the one, the other is still done.
+    async fn lift_fence(&self) -> Result<()> {
+        self.verify_source().await?;
+
+        self.block_if_failed(
+            "task queues may keep their rate limit of 0",
+            "restore the limits that their reasons name with `temporal task-queue config set`, and repeat the command; or add --accept-leftovers",
+            self.resume_queues().await,
+        )?;
+        self.block_if_failed(
+            "schedules may stay paused",
+            "resume those whose note names this command with `temporal schedule toggle`, and repeat the command; or add --accept-leftovers",
+            self.resume_schedules().await,
+        )
+    }
+
+    async fn delete_target(&self) -> Result<()> {
+        self.delete_endpoints().await?;
+        let delete = DeleteNamespaceRequest {
+            namespace_id: self.target_id.clone(),
+            ..<_>::default()
+        };
+        unless(self.target.call(&delete).await, &[Code::NotFound]).map(drop)
     }
 
     /// Checks that [`Self::finish`] would begin. Changes nothing.
@@ -212,7 +256,8 @@ impl Migration {
         )
     }
 
-    /// Terminates the source's runs, and passes on what forgotten clients have sent there.
+    /// Terminates the source's runs, moves those that the cutover has missed, and passes on what forgotten clients have
+    /// sent there. It ends without blockers only if the source has nothing that the target lacks.
     ///
     /// # Errors
     /// If a call fails, or the target was not opened.
@@ -222,16 +267,27 @@ impl Migration {
             return Ok(());
         }
 
-        self.update(&|record| record.set_phase(Phase::Finishing))
-            .await?;
-        self.drain_source().await?;
-        if self.is_blocked() {
+        let drained = self.drain_source().await;
+        self.block_if_failed("the source is not drained", RESTORE_ACCESS, drained)?;
+        if !self.may_end() {
             return Ok(());
         }
 
+        // With accepted leftovers, the phase may still be `Open`.
+        self.begin_finishing().await?;
         self.update(&|record| {
             record.set_phase(Phase::Finished);
             record.task_queues.clear();
+            record.forget_cutover();
+        })
+        .await
+    }
+
+    /// Enters the phase from which the migration cannot be aborted.
+    pub(crate) async fn begin_finishing(&self) -> Result<()> {
+        self.update(&|record| {
+            record.set_phase(Phase::Finishing);
+            record.list_lag_ns = self.list_lag_ns();
         })
         .await
     }
