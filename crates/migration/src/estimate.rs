@@ -31,7 +31,7 @@ impl Migration {
     /// Estimates how long the final pass will take, during which no worker runs, and warns of activities that would
     /// time out meanwhile. `sample` has the duration and the number of calls of an earlier pass over the open runs.
     pub(crate) async fn estimate_pause(&self, sample: Sample) -> Result<()> {
-        let closed = self.source.count(self.recently_closed()).await?;
+        let closed = self.count(self.recently_closed()).await;
         let report = self.report();
         let queues = lock(&self.record).task_queues.len() as u64;
 

@@ -5,6 +5,7 @@
 //! number of runs. Read `steps` first. (Design: docs/internals/migration.md.)
 
 mod activities;
+mod damage;
 mod deployments;
 mod endpoints;
 mod estimate;
@@ -12,10 +13,15 @@ mod filter_rules;
 mod finish;
 mod host;
 mod last_results;
+mod late_requests;
+mod leftovers;
+mod list_lag;
 mod methods;
+mod missed;
 mod passes;
 mod queues;
 mod report;
+mod roster;
 mod run_checks;
 mod runs;
 mod schedules;
@@ -24,6 +30,7 @@ mod settings;
 mod state;
 mod steps;
 mod target_limits;
+mod terminated;
 
 pub use host::{Error, Host, Progress, Side};
 pub use mainstay_api::record::migration_record::Phase;

@@ -53,6 +53,7 @@ methods! {
         CreateWorkflowRuleRequest => CreateWorkflowRuleResponse,
         DeleteActivityExecutionRequest => DeleteActivityExecutionResponse,
         DeleteScheduleRequest => DeleteScheduleResponse,
+        DeleteWorkflowExecutionRequest => DeleteWorkflowExecutionResponse,
         DeleteWorkflowRuleRequest => DeleteWorkflowRuleResponse,
         DeprecateNamespaceRequest => DeprecateNamespaceResponse,
         DescribeActivityExecutionRequest => DescribeActivityExecutionResponse,

@@ -67,7 +67,7 @@ fn last_action_ns(description: &Description) -> i64 {
 }
 
 impl Server {
-    async fn describe_schedule(&self, id: &str) -> Result<Option<Description>> {
+    pub(crate) async fn describe_schedule(&self, id: &str) -> Result<Option<Description>> {
         found(
             call!(
                 self,

@@ -33,6 +33,8 @@ pub enum MigrateError {
     /// `--finish` could not pass on everything that forgotten clients have sent to the source.
     #[error("not all that happened at the source has reached the target")]
     Undelivered,
+    #[error("the migration is aborted, but a part of the source's fence is not lifted")]
+    StillFenced,
 }
 
 /// Why a step has stopped. The command can be repeated.
@@ -42,6 +44,8 @@ pub enum StepError {
     InvalidClosedSince(#[source] TimeError),
     #[error("--skip must name a workflow of the source, got {id:?}")]
     UnknownSkip { id: String },
+    #[error("--move must name a workflow of the source, got {id:?}")]
+    UnknownMove { id: String },
     #[error("expected yes, got {answer:?}; --yes does not ask")]
     NotConfirmed { answer: String },
     #[error("the source: {method}: {reason}; Temporal 1.29 and later are supported")]

@@ -35,6 +35,13 @@ pub struct MigrateFlags {
     /// Aborts although the target was opened: the source repeats what was done there, and lacks what was accepted there.
     #[arg(long, requires = "abort", conflicts_with_all = ["dry_run", "prepare", "yes", "finish"])]
     pub accept_repeats: bool,
+    /// Ends --finish or --abort although something stays undone or cannot be checked at the source. That is listed as warnings.
+    #[arg(long, requires = "step", conflicts_with_all = ["dry_run", "prepare", "yes"])]
+    pub accept_leftovers: bool,
+    /// Has --finish move a workflow that the target lacks, although it may have run there. It can be repeated.
+    #[arg(long = "move", value_name = "ID", requires = "finish", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["dry_run", "prepare", "yes", "abort"])]
+    pub moved: Vec<String>,
     /// Leaves a workflow at the source, with its parents and children. It can be repeated, and is remembered.
     #[arg(long, value_name = "ID", conflicts_with_all = ["abort", "finish"], value_parser = NonEmptyStringValueParser::new())]
     pub skip: Vec<String>,

@@ -60,6 +60,7 @@ async fn migrate(flags: &MigrateFlags, is_json: bool) -> Result<(), MigrateError
         Ok(()) if !migrations.iter().any(Migration::is_blocked) => Ok(()),
         // `--finish` could not pass on all that forgotten clients have sent to the source.
         Ok(()) if flags.finish => Err(MigrateError::Undelivered),
+        Ok(()) if flags.abort => Err(MigrateError::StillFenced),
         Ok(()) if is_fenced => Err(MigrateError::BlockedWhileFenced),
         Ok(()) => Err(MigrateError::Blocked),
     }
@@ -100,6 +101,19 @@ async fn load(host: &Arc<Connections>, flags: &MigrateFlags) -> Result<Vec<Migra
         if !is_known {
             return Err(StepError::UnknownSkip { id: id.clone() });
         }
+    }
+
+    for id in &flags.moved {
+        let mut is_known = false;
+        for migration in &mut migrations {
+            is_known |= migration.move_anyway(id).await.map_err(explain)?;
+        }
+        if !is_known {
+            return Err(StepError::UnknownMove { id: id.clone() });
+        }
+    }
+    if flags.accept_leftovers {
+        migrations.iter_mut().for_each(Migration::accept_leftovers);
     }
 
     Ok(migrations)
