@@ -159,7 +159,7 @@ impl Migration {
     /// the question does not arise: the workflow began after the cutover, or the target continues it by itself.
     async fn was_chain_copied(&self, run: &Run) -> Result<Option<Copied>> {
         let stopped_ns = lock(&self.record).stopped_ns;
-        let mut earliest = None;
+        let mut earliest: Option<Box<Run>> = None;
 
         for _ in 0..GENERATIONS_MAX {
             let run = earliest.as_deref().unwrap_or(run);
