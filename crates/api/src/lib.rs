@@ -6,6 +6,7 @@
 mod addressed;
 mod archive;
 pub mod command_gate;
+mod departure;
 pub mod grpc;
 mod limits;
 pub mod migration;

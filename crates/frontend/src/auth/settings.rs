@@ -65,6 +65,10 @@ pub(super) fn of_namespace(namespace: &NamespaceRecord, other: &NamespaceRecord)
         ("workflow_rules", list_text(rules)),
         ("bad_binaries", list_text(bad_binaries)),
     ]);
+    if let Some(departure) = namespace.departure() {
+        let phase = enum_text(departure.phase().as_str_name(), "PHASE_");
+        values.insert("departure", phase);
+    }
     values.extend(of_changed_queue(namespace, other));
     values
 }

@@ -211,6 +211,10 @@ impl Service for Fake {
         Error::NamespaceNotFound(named.into())
     }
 
+    async fn find_held_message(&self, _: Namespace) -> Result<Option<String>, Error> {
+        Ok(None)
+    }
+
     async fn catch_up_on_namespaces(&self) -> Result<(), Error> {
         let unseen = self.0.unseen.lock().unwrap().take();
         self.0

@@ -26,6 +26,7 @@ use crate::jobs::batches::operations::FindResetPoint;
 use crate::jobs::describe_batch::DescribeBatch;
 use crate::lists::gather::{CountRows, ReadRows};
 use crate::metadata::access::{self, StoreAccess};
+use crate::metadata::held_messages::FindHeldMessage;
 use crate::metadata::namespaces::{self, StoreNamespace};
 use crate::node::Node;
 use crate::queues::heartbeats;
@@ -65,6 +66,7 @@ pub(crate) fn answer<R: Runtime>(
         C::ResetPoint(request) => lead(node, attempt, FindResetPoint(request)),
         C::StandStill(request) => lead(node, attempt, BarrierCall { group, request }),
         C::CountDue(request) => lead(node, attempt, CountDue { group, request }),
+        C::FindHeldMessage(request) => lead(node, attempt, FindHeldMessage { group, request }),
         C::ReadLog(request) => lead(node, attempt, ReadLog { group, request }),
         C::LendView(request) => lead(node, attempt, CheckpointCall { group, request }),
 

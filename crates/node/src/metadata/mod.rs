@@ -5,4 +5,5 @@ mod declaration;
 pub(crate) mod declared;
 pub(crate) mod deployments;
 pub(crate) mod endpoints;
+pub(crate) mod held_messages;
 pub(crate) mod namespaces;

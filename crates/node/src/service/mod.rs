@@ -229,6 +229,12 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     /// Catches up with the metadata group, so that this node knows every namespace that was acknowledged before.
     fn catch_up_on_namespaces(&self) -> impl Future<Output = Result<(), Error>> + Send;
 
+    /// The id of an entity of a held namespace whose message to another entity is not settled, if there is one.
+    fn find_held_message(
+        &self,
+        namespace: Namespace,
+    ) -> impl Future<Output = Result<Option<String>, Error>> + Send;
+
     /// A namespace by id.
     fn namespace_by_id(&self, id: &str) -> Option<Namespace>;
 

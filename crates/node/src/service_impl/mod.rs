@@ -39,7 +39,7 @@ use crate::jobs::batches;
 use crate::jobs::describe_batch::DescribeBatch;
 use crate::lists::request::ListRequest;
 use crate::lists::{self, gather};
-use crate::metadata::{access, declared, deployments, namespaces};
+use crate::metadata::{access, declared, deployments, held_messages, namespaces};
 use crate::node::Node;
 use crate::peer_messages::{self, MultiAnswer, WorkerKey};
 use crate::queues::task_queues::{self, key_of};
@@ -70,6 +70,10 @@ impl<R: Runtime> Service for Node<R> {
 
     async fn catch_up_on_namespaces(&self) -> Result<(), Error> {
         reads::catch_up(self, METADATA_GROUP).await
+    }
+
+    async fn find_held_message(&self, namespace: Namespace) -> Result<Option<String>, Error> {
+        held_messages::find(self, &namespace.id).await
     }
 
     fn namespace_by_id(&self, id: &str) -> Option<Namespace> {
