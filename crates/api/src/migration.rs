@@ -7,9 +7,12 @@ use crate::record::{MigrationRecord, NamespaceRecord};
 pub const IDENTITY: &str = "mainstay migrate";
 
 impl NamespaceRecord {
-    /// Whether nothing may run in it, since the source of its migration is in charge.
+    /// Whether nothing may run in it, since the other side of its migration is in charge.
     #[must_use]
     pub fn is_held(&self) -> bool {
+        if self.is_held_on_departure() {
+            return true;
+        }
         self.migration.as_ref().is_some_and(|migration| {
             matches!(
                 migration.phase(),

@@ -268,6 +268,9 @@ pub const FILTER_RULES: u32 = 5;
 /// Replay reads the deprecated fields in which Temporal 1.27 named versions.
 pub const COMPLETE_COPIES: u32 = 5;
 
+/// A namespace can be held for its way back to Temporal, and its shards say whether that has stopped a message.
+pub const DEPARTURES: u32 = 5;
+
 /// The fields that Temporal's API gained for server 1.33 are stored and obeyed.
 pub const API_1_33: u32 = 5;
 

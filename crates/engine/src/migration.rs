@@ -21,6 +21,9 @@ pub fn ensure_not_held(namespace: &NamespaceRecord) -> Result<(), Error> {
     }
 
     let reason = match migration.phase() {
+        _ if namespace.is_held_on_departure() => {
+            "it can be read, and works at the server to which `mainstay migrate --to` moves it"
+        }
         Phase::Aborted => "its migration was aborted; use the server that it came from",
         _ => "it can be read, and begins to work when `mainstay migrate` has opened it",
     };
@@ -43,7 +46,7 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyRes
     let takes_copy = namespace.migration.as_ref().is_some_and(|migration| {
         phases.contains(&migration.phase()) && command.pass >= migration.pass
     });
-    if !takes_copy {
+    if !takes_copy && !takes_schedule_back(&namespace, command) {
         let text = format!(
             "namespace {} takes no copies of pass {}: has another `mainstay migrate` taken over?",
             namespace.name, command.pass
@@ -63,6 +66,19 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyRes
         None => return Err(Error::invalid("change must be set").into()),
     }
     Ok(empty())
+}
+
+/// Whether a command belongs to the abort of a departure, which lets each schedule skip what the other server has done.
+fn takes_schedule_back(namespace: &NamespaceRecord, command: &ImportCopy) -> bool {
+    let is_for_schedule = matches!(
+        command.change,
+        Some(Change::Schedule(_) | Change::ScheduledBy(_))
+    );
+    is_for_schedule
+        && namespace.departure().is_some_and(|departure| {
+            let is_aborting = departure.is_aborting && departure.phase() == Phase::Open;
+            is_aborting && command.pass >= departure.pass
+        })
 }
 
 /// Refuses a copy of an earlier pass than the migration's, and any copy once the namespace has been opened.

@@ -242,6 +242,15 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
             lagging()
         }
         Op::PutNamespace(put)
+            if level < features::DEPARTURES
+                && put
+                    .namespace
+                    .as_ref()
+                    .is_some_and(|namespace| namespace.departure().is_some()) =>
+        {
+            lagging()
+        }
+        Op::PutNamespace(put)
             if level < features::ARCHIVAL
                 && put
                     .namespace

@@ -28,7 +28,7 @@ use crate::validate::{self, schedule, search_attributes, sizes::Blobs};
 /// The most running workflows that an imported schedule may have. Each costs a log entry.
 const RUNNING_WORKFLOWS_MAX: usize = 100;
 
-fn precondition(text: String) -> Refusal {
+pub(super) fn precondition(text: String) -> Refusal {
     Error::FailedPrecondition(text).into()
 }
 
@@ -50,7 +50,12 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let namespace = self.migration_target(&r.namespace).await?;
         let is_occupied = self.is_occupied(&namespace).await?;
         let migration = namespace.migration.as_deref().cloned();
+        let mut message_sender = String::new();
+        if r.find_message {
+            message_sender = self.held_message_sender(&namespace).await?;
+        }
         Ok(GetMigrationResponse {
+            message_sender,
             migration,
             namespace_id: namespace.id.clone(),
             is_occupied,
@@ -77,6 +82,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         _: &Caller,
         r: PutMigrationRequest,
     ) -> CallResult<PutMigrationResponse> {
+        if let Some(next) = super::departure::requested(&r) {
+            return self.put_departure(&r, next).await;
+        }
+
         let namespace = self.migration_target(&r.namespace).await?;
         let mut next = r.migration.unwrap_or_default();
         // The log would drop these fields, and a repeated request would no longer equal the stored record.
@@ -109,7 +118,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 
     /// Looks up a namespace after catching up on changes of namespaces. Fails if the cluster's
     /// feature level does not allow migrations yet.
-    async fn migration_target(&self, name: &str) -> CallResult<Namespace> {
+    pub(super) async fn migration_target(&self, name: &str) -> CallResult<Namespace> {
         self.0.service.catch_up_on_namespaces().await?;
         if self.0.service.feature_level() < features::MIGRATIONS {
             return Err(precondition(
@@ -331,7 +340,7 @@ fn check_last_result(copy: &ScheduleCopy, blobs: Blobs) -> CallResult<()> {
 
 /// Checks that the namespace is still the one that the request means, and not a newer one with the
 /// same name.
-fn check_id(namespace: &NamespaceRecord, id: &str) -> CallResult<()> {
+pub(super) fn check_id(namespace: &NamespaceRecord, id: &str) -> CallResult<()> {
     if namespace.id == id {
         return Ok(());
     }
@@ -346,6 +355,13 @@ fn check_id(namespace: &NamespaceRecord, id: &str) -> CallResult<()> {
 ///
 /// `record` is changed even if this fails, so the caller must then discard it.
 fn advance(record: &mut NamespaceRecord, next: &MigrationRecord) -> CallResult<()> {
+    // Only a departure changes its own record, which a command of an earlier release would drop.
+    super::departure::check_arrival(record)?;
+    let next = &MigrationRecord {
+        departure: record.departure().cloned().map(Box::new),
+        ..next.clone()
+    };
+
     let last = record
         .migration
         .replace(Box::new(next.clone()))

@@ -3,6 +3,7 @@
 mod access;
 mod backups;
 mod copied_deployments;
+mod departure;
 mod import;
 mod imported_tokens;
 mod keys;
