@@ -5,11 +5,13 @@
 //! work      the workflows and the schedule
 //! workers   their workers, which know each step that was finished
 //! settings  what else the namespace has
+//! versions  runs on an old version of their workers
 //! checks    the oracles
 //! ```
 
 mod checks;
 mod settings;
+mod versions;
 mod way_in;
 mod work;
 mod workers;
@@ -30,6 +32,8 @@ pub struct Migration {
     pub aborts: bool,
     /// An activity that reaches the source too late has the id of one that has closed at the target.
     pub reuses_activity_id: bool,
+    /// The source has worker deployments. They block a migration below their feature level.
+    pub has_deployments: bool,
     /// What is wrong with the source.
     pub source: SourceFaults,
 }
@@ -47,6 +51,7 @@ impl Migration {
         Self {
             aborts: prng.below(5) == 0,
             reuses_activity_id: prng.below(2) == 0,
+            has_deployments: level >= features::COMPLETE_COPIES,
             source,
         }
     }

@@ -11,7 +11,11 @@ use crate::models::episode::{Episode, NEVER, expect, merged, one_in, payloads, u
 pub(super) type Expectations = Vec<(&'static str, Value, Value)>;
 
 /// Gives each setting a new value, or takes it back. None if a change may still arrive later.
-pub(super) async fn change(episode: &Episode<'_>, earlier: &Expectations) -> Option<Expectations> {
+pub(super) async fn change(
+    episode: &Episode<'_>,
+    earlier: &Expectations,
+    has_deployments: bool,
+) -> Option<Expectations> {
     let (text, number, none) = (unique(), draw(1..50), json!({}));
     let info = json!({"description": text, "owner_email": text, "data": {"key": text}});
     let config = json!({"workflow_execution_retention_ttl": format!("{}s", (30 + number) * 86_400), "bad_binaries": {"binaries": {&text: {"reason": text}}}});
@@ -56,6 +60,32 @@ pub(super) async fn change(episode: &Episode<'_>, earlier: &Expectations) -> Opt
         )
         .await?;
 
+    let mut expectations = vec![
+        (
+            "DescribeNamespace",
+            none.clone(),
+            json!({"namespace_info": info, "config": config}),
+        ),
+        (
+            "ListSearchAttributes",
+            none.clone(),
+            json!({"custom_attributes": attributes}),
+        ),
+        ("ListWorkflowRules", none, json!({"rules": rule.as_slice()})),
+        ("GetTaskQueueLimits", queue, limits),
+    ];
+    if has_deployments {
+        expectations.push(change_routing(episode, &text, number).await?);
+    }
+    Some(expectations)
+}
+
+/// Gives a deployment a new current version, and a new ramp of `number` percent. Returns what must be shown of it.
+async fn change_routing(
+    episode: &Episode<'_>,
+    text: &str,
+    number: u64,
+) -> Option<(&'static str, Value, Value)> {
     let (deployment, [current, ramping]) = (
         json!({"deployment_name": "moved"}),
         ["current", "ramping"].map(|it| format!("{it}-{text}")),
@@ -82,25 +112,8 @@ pub(super) async fn change(episode: &Episode<'_>, earlier: &Expectations) -> Opt
         "current_deployment_version": {"build_id": current}, "ramping_deployment_version": {"build_id": ramping},
         "ramping_version_percentage": number as f64,
     });
-    Some(vec![
-        (
-            "DescribeNamespace",
-            none.clone(),
-            json!({"namespace_info": info, "config": config}),
-        ),
-        (
-            "ListSearchAttributes",
-            none.clone(),
-            json!({"custom_attributes": attributes}),
-        ),
-        ("ListWorkflowRules", none, json!({"rules": rule.as_slice()})),
-        ("GetTaskQueueLimits", queue, limits),
-        (
-            "DescribeWorkerDeployment",
-            deployment,
-            json!({"worker_deployment_info": {"routing_config": routing}}),
-        ),
-    ])
+    let shown = json!({"worker_deployment_info": {"routing_config": routing}});
+    Some(("DescribeWorkerDeployment", deployment, shown))
 }
 
 pub(super) async fn compare(episode: &Episode<'_>, expectations: &Expectations) {

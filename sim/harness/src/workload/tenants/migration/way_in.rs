@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::Migration;
 use super::checks::{self, check, names};
 use super::settings::{self, Expectations};
+use super::versions::Versions;
 use super::work::{self, SIGNALLED, pause, signal, start};
 use super::workers::{Ledger, Workers};
 use crate::client::faulty_source::{EXTENDED_INFO_SINCE, FaultySource, Stage};
@@ -39,6 +40,7 @@ struct Story<'a> {
     started: Vec<WorkflowExecution>,
     skipped: Option<WorkflowExecution>,
     settings: Option<Expectations>,
+    versions: Option<Versions>,
     /// What must be shown of each standalone activity.
     activities: Vec<Value>,
 }
@@ -53,6 +55,7 @@ pub(super) async fn play(shape: &Migration, source: &Namespace) {
         started: Vec::new(),
         skipped: None,
         settings: None,
+        versions: None,
         activities: Vec::new(),
     };
     let ledger = &Ledger::default();
@@ -122,9 +125,14 @@ impl Story<'_> {
     async fn prepare(&mut self) -> Result<(), Denied> {
         let source = self.source;
         let faults = &self.shape.source;
+        let has_deployments = self.shape.has_deployments;
         if self.is_source_recent() {
             if draw(0..2) == 0 {
-                self.settings = settings::change(&episode(source), &Vec::new()).await;
+                self.settings =
+                    settings::change(&episode(source), &Vec::new(), has_deployments).await;
+            }
+            if has_deployments && draw(0..2) == 0 {
+                self.versions = Some(Versions::set_up(&episode(source)).await);
             }
             let waiting = settings::start_activity(&episode(source), "waiting").await;
             self.activities.push(waiting);
@@ -169,7 +177,7 @@ impl Story<'_> {
         };
         let _gone = retry!(source, stub.delete_workflow_execution, request);
         if let Some(earlier) = self.settings.take_if(|_| draw(0..2) == 0) {
-            self.settings = settings::change(&episode(source), &earlier).await;
+            self.settings = settings::change(&episode(source), &earlier, has_deployments).await;
         }
         pause().await;
         prepared.map(drop)
@@ -239,6 +247,9 @@ impl Story<'_> {
         let are_settings_known = !has_moved || !faults.denies("ListWorkerDeployments");
         if let Some(expected) = self.settings.as_ref().filter(|_| are_settings_known) {
             settings::compare(&episode(namespace), expected).await;
+        }
+        if let Some(versions) = &self.versions {
+            versions.check_and_end(&episode(namespace)).await;
         }
         for activity in &self.activities {
             settings::check_activity(&episode(namespace), activity, blockers).await;
