@@ -147,13 +147,14 @@ async def go(scratch: Path) -> Program | str:
     return Program("go", (str(program),))
 
 
-async def typescript() -> Program | str:
+async def typescript(scratch: Path) -> Program | str:
     """The program of the TypeScript SDK, or why there is none."""
     folder = TESTS / "typescript"
     if not (folder / "node_modules/.bin/tsc").exists():
         return "the TypeScript SDK is not installed; `cargo xtask test typescript` does it"
     await build("node_modules/.bin/tsc", inside=folder)
-    return Program("typescript", ("node", str(folder / "build/secured.js")))
+    node = ("env", f"WORKFLOW_BUNDLE={scratch / 'bundle.js'}", "node", "--require", str(folder / "build/bundle-once.js"))
+    return Program("typescript", (*node, str(folder / "build/secured.js")))
 
 
 async def java(scratch: Path) -> Program | str:

@@ -129,14 +129,16 @@ fn build(release: &Release, directory: &Path, binary: &Path) -> Result<(), Failu
         cargo.args(["build", "--locked", "--workspace", "--example", LOG_DIGESTS]);
         target.join("debug/examples").join(LOG_DIGESTS)
     } else {
-        cargo.args([
-            "build",
-            "--locked",
-            "--package",
-            release.package,
-            "--bin",
-            "mainstay",
-        ]);
+        // Today's libraries have the features that the whole workspace needs, and fit only a build that selects it too.
+        // Older releases have other versions of them in any case.
+        let packages: &[&str] = if release.commit == LATEST.commit {
+            &["--workspace"]
+        } else {
+            &["--package", release.package]
+        };
+        cargo
+            .args(["build", "--locked", "--bin", "mainstay"])
+            .args(packages);
         target.join("debug/mainstay")
     };
     cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target);

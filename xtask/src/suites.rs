@@ -229,7 +229,15 @@ pub const SUITES: [Suite; 29] = [
     }),
 ];
 
-pub const PYTEST: [&str; 5] = ["python", "-m", "pytest", "-q", "-rfEs"];
+pub const PYTEST: [&str; 7] = [
+    "python",
+    "-m",
+    "pytest",
+    "-q",
+    "-rfEs",
+    "-p",
+    "support.cpu_times",
+];
 pub const WITH_RELEASED_SERVER: [&str; 6] = [
     "tests/released/test_rules_before_upgrade.py",
     "tests/released/test_newer_api_fields.py",
