@@ -18,6 +18,7 @@ use tonic::Code;
 use crate::finish::REASON;
 use crate::passes::{PAUSED, RUNNING};
 use crate::server::{Server, call, for_each, found, request, unless};
+use crate::switches::is_switched_off;
 use crate::{Migration, Result};
 
 const KIND: &str = "standalone activity";
@@ -302,13 +303,18 @@ impl Migration {
             );
         }
 
-        let mut jobs =
-            source.list_if_supported(request!(source, api::ListBatchOperationsRequest {}));
-        while let Some(job) = jobs.try_next().await? {
-            if job.state() == BatchOperationState::Running {
-                self.block("batch job", &job.job_id, "it is running", END_IT);
+        let mut jobs = source.list(request!(source, api::ListBatchOperationsRequest {}));
+        loop {
+            match jobs.try_next().await {
+                Ok(Some(job)) if job.state() == BatchOperationState::Running => {
+                    self.block("batch job", &job.job_id, "it is running", END_IT);
+                }
+                Ok(Some(_)) => {}
+                Ok(None) => return Ok(()),
+                Err(error) if is_switched_off(&error) => return self.report_hidden_jobs().await,
+                Err(error) if error.is(&[Code::Unimplemented]) => return Ok(()),
+                Err(error) => return Err(error),
             }
         }
-        Ok(())
     }
 }

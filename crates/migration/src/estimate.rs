@@ -6,7 +6,6 @@ use mainstay_api::time::nanos;
 use mainstay_base::Knob;
 use mainstay_base::sync::lock;
 
-use crate::passes::LIST_LAG;
 use crate::run_checks::of_workflow_task;
 use crate::runs::Run;
 use crate::{Migration, Result};
@@ -45,7 +44,9 @@ impl Migration {
         };
         let per_call = measured.max(1.0 / f64::from(self.options.rate.get()));
 
-        let seconds = calls as f64 * per_call + (LIST_LAG.get() + TASK_TIMEOUT.get()).as_secs_f64();
+        let waits = self.expected_list_wait() + TASK_TIMEOUT.get();
+        let seconds =
+            calls as f64 * per_call + waits.as_secs_f64() + self.fence_seconds(queues).await;
         lock(&self.report).estimated_pause_seconds = Some(seconds);
 
         for (_, id) in lock(&self.short_timeouts)
@@ -61,6 +62,27 @@ impl Migration {
             );
         }
         Ok(())
+    }
+
+    /// How long the fence of so many task queues waits for the source's rate limit. Warns if that is long.
+    async fn fence_seconds(&self, queues: u64) -> f64 {
+        let Some(rate) = self.measure_fence_rate(queues).await else {
+            return 0.0;
+        };
+
+        // The burst is left out, since the measurement has used it up.
+        let seconds = queues as f64 / rate;
+        if seconds > TASK_TIMEOUT.get().as_secs_f64() {
+            self.warn(
+                "call",
+                "UpdateTaskQueueConfig",
+                &format!(
+                    "the source allows about {rate:.1} a second, so fencing {queues} task queues adds {seconds:.0} s to the pause, and to --abort"
+                ),
+                "raise frontend.globalNamespaceRPS.namespaceReplicationInducingAPIs and frontend.rps.namespaceReplicationInducingAPIs at the source",
+            );
+        }
+        seconds
     }
 
     /// Reports a run whose workflow task keeps failing, since the final pass must wait for its timeout.
@@ -86,36 +108,35 @@ impl Migration {
     /// Remembers the shortest timeouts of an open run's activities that have only one attempt, for
     /// [`Self::estimate_pause`].
     pub(crate) fn note_short_timeouts(&self, run: &Run) {
-        let mut shortest = lock(&self.short_timeouts);
         if !run.is_open() {
             return;
         }
 
         for activity in &run.description.pending_activities {
-            if activity.maximum_attempts != 1 {
-                continue;
+            if activity.maximum_attempts == 1
+                && let Some(options) = &activity.activity_options
+            {
+                let timeouts = [
+                    options.schedule_to_close_timeout,
+                    options.schedule_to_start_timeout,
+                    options.start_to_close_timeout,
+                    options.heartbeat_timeout,
+                ];
+                self.note_only_attempt(run, timeouts.map(|timeout| nanos(timeout.as_ref())));
             }
-            let Some(options) = &activity.activity_options else {
-                continue;
-            };
+        }
+    }
 
-            let timeouts = [
-                options.schedule_to_close_timeout,
-                options.schedule_to_start_timeout,
-                options.start_to_close_timeout,
-                options.heartbeat_timeout,
-            ];
-            let timeout_ns = timeouts
-                .iter()
-                .map(|timeout| nanos(timeout.as_ref()))
-                .filter(|ns| *ns > 0)
-                .min();
-            if let Some(timeout_ns) = timeout_ns {
-                shortest.insert((timeout_ns, run.id.workflow_id.clone()));
-            }
-            if shortest.len() > SHORT_TIMEOUTS_MAX {
-                shortest.pop_last();
-            }
+    /// Remembers the shortest of the timeouts of an activity with one attempt. A timeout of 0 is none.
+    pub(crate) fn note_only_attempt(&self, run: &Run, timeouts_ns: [i64; 4]) {
+        let Some(timeout_ns) = timeouts_ns.into_iter().filter(|ns| *ns > 0).min() else {
+            return;
+        };
+
+        let mut shortest = lock(&self.short_timeouts);
+        shortest.insert((timeout_ns, run.id.workflow_id.clone()));
+        if shortest.len() > SHORT_TIMEOUTS_MAX {
+            shortest.pop_last();
         }
     }
 }

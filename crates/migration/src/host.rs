@@ -79,6 +79,11 @@ impl Error {
         matches!(self, Self::Call { status, .. } if codes.contains(&status.code()))
     }
 
+    /// Whether a call has failed for a reason that may pass.
+    pub(crate) fn is_transient(&self) -> bool {
+        self.is(&crate::server::RETRIED)
+    }
+
     /// The code of the server's message, if it is one that programs act on.
     pub(crate) fn reason(&self) -> Option<Reason> {
         match self {

@@ -1,19 +1,33 @@
 //! The gRPC methods that a migration calls, by the types of their requests.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use mainstay_api::admin;
 use mainstay_api::temporal::operatorservice::v1 as operator;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::temporal::{activity, batch, nexus, rules, schedule, workflow};
 use prost::Message;
 
+use crate::server::Server;
+use crate::{Result, dialects};
+
 /// A unary gRPC method. It is implemented by the type of its request.
 pub(crate) trait Method: Message {
-    type Response: Message + Default;
+    type Response: Message + Default + 'static;
     /// The full name of the gRPC service.
     const SERVICE: &'static str;
     /// The name of the request's type. Without the suffix `Request` it is the name of the method.
     const REQUEST: &'static str;
+
+    /// The name of the method.
+    fn name() -> &'static str {
+        Self::REQUEST.trim_end_matches("Request")
+    }
+
+    /// Removes from a response what differs with the server's settings.
+    fn normalize(_: &Server, response: Self::Response) -> BoxFuture<'_, Result<Self::Response>> {
+        Box::pin(std::future::ready(Ok(response)))
+    }
 }
 
 /// A method that returns a list in pages.
@@ -25,11 +39,15 @@ pub(crate) trait PagedMethod: Method + Clone {
 }
 
 macro_rules! methods {
-    ($($service:literal: $module:ident { $($request:ident => $response:ident,)* })*) => {$($(
+    ($($service:literal: $module:ident { $($request:ident => $response:ident $(via $normalize:path)?,)* })*) => {$($(
         impl Method for $module::$request {
             type Response = $module::$response;
             const SERVICE: &'static str = $service;
             const REQUEST: &'static str = stringify!($request);
+
+            $(fn normalize(server: &Server, response: Self::Response) -> BoxFuture<'_, Result<Self::Response>> {
+                Box::pin($normalize(server, response))
+            })?
         }
     )*)*};
 }
@@ -62,9 +80,10 @@ methods! {
         DescribeTaskQueueRequest => DescribeTaskQueueResponse,
         DescribeWorkerDeploymentVersionRequest => DescribeWorkerDeploymentVersionResponse,
         DescribeWorkerDeploymentRequest => DescribeWorkerDeploymentResponse,
-        DescribeWorkflowExecutionRequest => DescribeWorkflowExecutionResponse,
+        DescribeWorkflowExecutionRequest => DescribeWorkflowExecutionResponse via dialects::description,
         GetClusterInfoRequest => GetClusterInfoResponse,
-        GetWorkflowExecutionHistoryRequest => GetWorkflowExecutionHistoryResponse,
+        GetSystemInfoRequest => GetSystemInfoResponse,
+        GetWorkflowExecutionHistoryRequest => GetWorkflowExecutionHistoryResponse via dialects::history,
         ListActivityExecutionsRequest => ListActivityExecutionsResponse,
         ListBatchOperationsRequest => ListBatchOperationsResponse,
         ListNexusOperationExecutionsRequest => ListNexusOperationExecutionsResponse,

@@ -2,6 +2,8 @@
 //! No API lists task queues, so they are found in open runs.
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
@@ -20,8 +22,8 @@ use mainstay_base::sync::lock;
 use prost::Message;
 use tonic::Code;
 
-use crate::server::{Server, call, for_each, unless};
-use crate::{Migration, Result};
+use crate::server::{CONCURRENCY, Server, call, for_each, request, unless};
+use crate::{Migration, Progress, Result};
 
 /// The migration pauses a queue by a rate limit of zero. The reason of that limit is this prefix, the
 /// earlier rate or "none", a colon, and the earlier reason.
@@ -120,7 +122,7 @@ impl Server {
 
     /// Sets the rate limit of an activity task queue.
     async fn limit_activities(&self, task_queue: String, limit: RateLimitUpdate) -> Result<()> {
-        call!(
+        let request = request!(
             self,
             api::UpdateTaskQueueConfigRequest {
                 identity: IDENTITY.into(),
@@ -128,9 +130,8 @@ impl Server {
                 task_queue_type: TaskQueueType::Activity as i32,
                 update_queue_rate_limit: Some(limit)
             }
-        )
-        .await
-        .map(drop)
+        );
+        self.call_patiently(&request).await.map(drop)
     }
 }
 
@@ -182,15 +183,70 @@ impl Migration {
         for_each(stream::iter(names).map(Ok).boxed(), work).await
     }
 
-    /// Stops the source from dispatching activities on all known task queues.
+    /// Stops the source from dispatching activities on all known task queues. If that fails for one, it resumes those that
+    /// it has paused, so that the source is not left half fenced.
     pub(crate) async fn pause_queues(&self) -> Result<()> {
-        self.for_each_queue(&|name| self.pause_queue(name).boxed())
-            .await
+        let total = lock(&self.record).task_queues.len() as u64;
+        let started_at = self.host.uptime();
+        let done = &AtomicU64::new(0);
+        let changed = &Mutex::new(Vec::new());
+        let failure = &Mutex::new(None);
+
+        // A failure does not cancel the calls that are under way, since they could take effect after the resumption.
+        let pause = |name: String| async move {
+            if lock(failure).is_some() {
+                return Ok(());
+            }
+            if let Err(error) = self.pause_queue(name, changed).await {
+                lock(failure).get_or_insert(error);
+            }
+
+            let done = done.fetch_add(1, Ordering::Relaxed) + 1;
+            let took = self.host.uptime() - started_at;
+            self.host.show(Progress {
+                namespace: &self.options.source,
+                subject: "task queues fenced",
+                done,
+                total,
+                time_left: took.mul_f64(total.saturating_sub(done) as f64 / done as f64),
+            });
+            Ok(())
+        };
+        self.for_each_queue(&|name| pause(name).boxed()).await?;
+
+        let Some(error) = lock(failure).take() else {
+            return Ok(());
+        };
+        let changed = std::mem::take(&mut *lock(changed));
+        self.undo_pauses(changed).await;
+        Err(error)
+    }
+
+    /// Resumes the queues that a failed fence may have paused, and warns of each that stays paused.
+    async fn undo_pauses(&self, names: Vec<String>) {
+        // This fails if another command has taken over, which relies on the pauses.
+        if names.is_empty() || self.update(&|record| record.pass += 1).await.is_err() {
+            return;
+        }
+
+        let resume = |name: String| async move {
+            if let Err(error) = self.resume_queue(name.clone()).await {
+                self.warn(
+                    "task queue",
+                    &name,
+                    &format!("the fence has failed, and this part of it may stay: {error}"),
+                    "repeat the command, or go back with --abort",
+                );
+            }
+        };
+        stream::iter(names)
+            .for_each_concurrent(CONCURRENCY.get(), resume)
+            .await;
     }
 
     /// Pauses an activity queue at the source by a rate limit of zero. The earlier limit and its reason are kept in the
-    /// new limit's reason, from which they can be restored.
-    async fn pause_queue(&self, name: String) -> Result<()> {
+    /// new limit's reason, from which they can be restored. Adds the queue to `changed` unless it was paused before.
+    async fn pause_queue(&self, name: String, changed: &Mutex<Vec<String>>) -> Result<()> {
         // Pausing it twice would record the pause as the user's limit.
         let UserLimit {
             limit: before,
@@ -212,29 +268,36 @@ impl Migration {
             reason,
         };
 
+        // A call that fails may have taken effect.
+        lock(changed).push(name.clone());
         let response = self.source.limit_activities(name, pause).await;
         if unless(response, &[Code::Unimplemented])?.is_none() {
-            let problem = "the source cannot limit task queues, so activities are not fenced";
-            self.warn(
-                "namespace",
-                &self.options.source,
-                problem,
-                "revoke the workers' access to the source",
-            );
+            self.warn_of_missing_fence();
         }
         Ok(())
     }
 
+    pub(crate) fn warn_of_missing_fence(&self) {
+        self.warn(
+            "namespace",
+            &self.options.source,
+            "the source cannot limit task queues, so activities are not fenced: a forgotten worker would run them a second time",
+            "revoke the workers' access to the source before you type yes, or upgrade it to Temporal 1.29",
+        );
+    }
+
     /// Restores the user's rate limits on the source's task queues that the migration has paused.
     pub(crate) async fn resume_queues(&self) -> Result<()> {
-        let resume = |name: String| async move {
-            let UserLimit { limit, is_paused } = self.source.activity_limit(&name).await?;
-            if !is_paused {
-                return Ok(());
-            }
-            self.source.limit_activities(name, limit).await
-        };
-        self.for_each_queue(&|name| resume(name).boxed()).await
+        self.for_each_queue(&|name| self.resume_queue(name).boxed())
+            .await
+    }
+
+    async fn resume_queue(&self, name: String) -> Result<()> {
+        let UserLimit { limit, is_paused } = self.source.activity_limit(&name).await?;
+        if !is_paused {
+            return Ok(());
+        }
+        self.source.limit_activities(name, limit).await
     }
 
     /// Copies the rate limits and fairness weights of all known task queues, without the migration's pause.

@@ -18,6 +18,7 @@ use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use prost::Message;
 
 use crate::server::{Server, call, for_each, found, request};
+use crate::switches::is_switched_off;
 use crate::{Migration, Result};
 
 type Description = api::DescribeScheduleResponse;
@@ -118,27 +119,35 @@ impl Server {
 }
 
 impl Migration {
+    /// Calls `work` with the id of each of the source's schedules. If it has switched schedules off, those that it has all
+    /// the same are blockers.
+    async fn for_each_source_schedule<'a>(
+        &'a self,
+        work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
+    ) -> Result<()> {
+        match self.source.for_each_schedule(work).await {
+            Err(error) if is_switched_off(&error) => self.report_hidden_schedules().await,
+            other => other,
+        }
+    }
+
     /// Patches a schedule at the source. One that was deleted meanwhile is ignored.
     async fn patch(&self, id: &str, patch: SchedulePatch) -> Result<()> {
-        found(
-            call!(
-                self.source,
-                api::PatchScheduleRequest {
-                    schedule_id: id.into(),
-                    identity: IDENTITY.into(),
-                    request_id: self.new_id(),
-                    patch: Some(patch)
-                }
-            )
-            .await,
-        )
-        .map(drop)
+        let request = request!(
+            self.source,
+            api::PatchScheduleRequest {
+                schedule_id: id.into(),
+                identity: IDENTITY.into(),
+                request_id: self.new_id(),
+                patch: Some(patch)
+            }
+        );
+        found(self.source.call_patiently(&request).await).map(drop)
     }
 
     /// Pauses all of the source's schedules that are not paused yet.
     pub(crate) async fn pause_schedules(&self) -> Result<()> {
-        self.source
-            .for_each_schedule(&|id| self.pause_schedule(id).boxed())
+        self.for_each_source_schedule(&|id| self.pause_schedule(id).boxed())
             .await
     }
 
@@ -248,8 +257,7 @@ impl Migration {
 
     /// Resumes the source's schedules that the migration has paused.
     pub(crate) async fn resume_schedules(&self) -> Result<()> {
-        self.source
-            .for_each_schedule(&|id| self.resume_schedule(id).boxed())
+        self.for_each_source_schedule(&|id| self.resume_schedule(id).boxed())
             .await
     }
 
@@ -341,8 +349,7 @@ impl Migration {
     /// after the runs are copied, since a schedule is linked to those that are open at the target.
     pub(crate) async fn copy_schedules(&self, is_final: bool) -> Result<()> {
         lock(&self.report).schedules = 0;
-        self.source
-            .for_each_schedule(&|id| self.copy_schedule(id, is_final).boxed())
+        self.for_each_source_schedule(&|id| self.copy_schedule(id, is_final).boxed())
             .await?;
 
         let remove_if_gone = |schedule_id: String| async move {
@@ -360,12 +367,18 @@ impl Migration {
             }
             Ok(())
         };
-        if is_final {
-            self.target
-                .for_each_schedule(&|id| remove_if_gone(id).boxed())
-                .await
-        } else {
-            Ok(())
+        if !is_final {
+            return Ok(());
+        }
+
+        // A target that has the source's settings may have schedules switched off too.
+        let removed = self
+            .target
+            .for_each_schedule(&|id| remove_if_gone(id).boxed())
+            .await;
+        match removed {
+            Err(error) if is_switched_off(&error) => Ok(()),
+            other => other,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Calls to one namespace of one cluster: paced, retried and paged.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use mainstay_api::SKIP_ARCHIVAL_HEADER;
 use mainstay_api::grpc::Frame;
 use mainstay_base::sync::lock;
@@ -17,16 +18,21 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
 use crate::methods::{Method, PagedMethod};
+use crate::raw_history::AttributeNames;
+use crate::switches::is_switched_off;
 use crate::{Error, Host, Result, Side};
 
 const CALL_TIMEOUT: Knob<Duration> = Knob::near("migration: call timeout", Duration::from_secs(20));
 /// How long a failing call is retried: long enough for a failover or a restart.
 const RETRY_TIMEOUT: Knob<Duration> = Knob::near("migration: retry for", Duration::from_secs(60));
+/// How long a call of the fence is retried while a rate limit lets no call of its method through.
+const FENCE_RETRY_TIMEOUT: Knob<Duration> =
+    Knob::near("migration: retry the fence for", Duration::from_secs(300));
 const FIRST_BACKOFF: Knob<Duration> =
     Knob::near("migration: first backoff", Duration::from_millis(100));
-const CONCURRENCY: Knob<usize> = Knob::new("migration: concurrent runs", 32, &[1, 2]);
+pub(crate) const CONCURRENCY: Knob<usize> = Knob::new("migration: concurrent runs", 32, &[1, 2]);
 /// The status codes after which a call is retried.
-const RETRIED: [Code; 5] = [
+pub(crate) const RETRIED: [Code; 5] = [
     Code::Unavailable,
     Code::DeadlineExceeded,
     Code::ResourceExhausted,
@@ -50,6 +56,14 @@ macro_rules! call {
 }
 pub(crate) use call;
 
+/// How long transient failures are retried.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Retries {
+    None,
+    Usual,
+    Patient,
+}
+
 /// A client for one namespace of the source or the target.
 pub(crate) struct Server {
     host: Arc<dyn Host>,
@@ -60,6 +74,10 @@ pub(crate) struct Server {
     /// The earliest uptime at which the next call may be sent.
     next_call: Mutex<Duration>,
     calls: AtomicU64,
+    /// Since when each method has answered only RESOURCE_EXHAUSTED.
+    limited_since: Mutex<BTreeMap<&'static str, Duration>>,
+    /// A cache, for raw histories.
+    pub(crate) attribute_names: Mutex<Option<Arc<AttributeNames>>>,
 }
 
 impl Server {
@@ -76,12 +94,32 @@ impl Server {
             interval,
             next_call: Mutex::default(),
             calls: AtomicU64::new(0),
+            limited_since: Mutex::default(),
+            attribute_names: Mutex::default(),
         }
     }
 
-    /// How many calls were sent so far, including retries.
+    /// A client for another namespace of the same cluster.
+    pub(crate) fn for_namespace(&self, namespace: String) -> Self {
+        Self::new(Arc::clone(&self.host), self.side, namespace, self.interval)
+    }
+
+    /// How many calls were made so far. Retries do not count.
     pub(crate) fn calls(&self) -> u64 {
         self.calls.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.host.uptime()
+    }
+
+    /// The error of a call of this server.
+    pub(crate) fn error<Q: Method>(&self, status: Status) -> Error {
+        Error::Call {
+            side: self.side,
+            method: Q::name(),
+            status,
+        }
     }
 
     /// Sends a request and decodes the response. Transient failures are retried, so the request must be
@@ -90,63 +128,108 @@ impl Server {
         &self,
         request: &Q,
     ) -> BoxFuture<'_, Result<Q::Response>> {
-        let side = self.side;
-        let method = Q::REQUEST.trim_end_matches("Request");
-        let decode = move |response: std::result::Result<Bytes, Status>| {
-            let decoded = response.and_then(|bytes| {
-                Message::decode(bytes).map_err(|error| Status::data_loss(error.to_string()))
-            });
-            decoded.map_err(|status| Error::Call {
-                side,
-                method,
-                status,
-            })
-        };
-
-        self.send(format!("/{}/{method}", Q::SERVICE), request.encode_to_vec())
-            .map(decode)
-            .boxed()
+        self.call_with(request, Retries::Usual)
     }
 
-    /// Sends an encoded request, with backoff between attempts, until it succeeds, fails for good, or
-    /// [`RETRY_TIMEOUT`] has passed.
-    async fn send(&self, path: String, encoded: Vec<u8>) -> std::result::Result<Bytes, Status> {
+    /// As [`Server::call`], without retries.
+    pub(crate) fn call_once<Q: Method + 'static>(
+        &self,
+        request: &Q,
+    ) -> BoxFuture<'_, Result<Q::Response>> {
+        self.call_with(request, Retries::None)
+    }
+
+    /// As [`Server::call`], for a call that sets or lifts a part of the fence. It waits longer for a rate limit, since
+    /// giving up leaves the other parts as they are.
+    pub(crate) fn call_patiently<Q: Method + 'static>(
+        &self,
+        request: &Q,
+    ) -> BoxFuture<'_, Result<Q::Response>> {
+        self.call_with(request, Retries::Patient)
+    }
+
+    fn call_with<Q: Method + 'static>(
+        &self,
+        request: &Q,
+        retries: Retries,
+    ) -> BoxFuture<'_, Result<Q::Response>> {
+        let encoded = request.encode_to_vec();
+        Box::pin(async move {
+            let sent = self.send(Q::SERVICE, Q::name(), encoded, retries).await;
+            let bytes = sent.map_err(|status| self.error::<Q>(status))?;
+            let response = Message::decode(bytes)
+                .map_err(|error| self.error::<Q>(Status::data_loss(error.to_string())))?;
+            Q::normalize(self, response).await
+        })
+    }
+
+    /// Sends an encoded request, with backoff between attempts, until it succeeds, fails for good, or its retries are
+    /// used up.
+    async fn send(
+        &self,
+        service: &str,
+        method: &'static str,
+        encoded: Vec<u8>,
+        retries: Retries,
+    ) -> std::result::Result<Bytes, Status> {
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        let path = format!("/{service}/{method}");
         let mut backoff = Backoff::new(FIRST_BACKOFF.get(), 20 * FIRST_BACKOFF.get());
         let mut deadline = None;
 
         loop {
             self.await_turn().await;
 
-            let mut request = Request::new(Frame::of_encoded(&encoded));
-            request.set_timeout(CALL_TIMEOUT.get());
-            // Proxies route by this header.
-            if let Ok(namespace) = self.namespace.parse() {
-                request
-                    .metadata_mut()
-                    .insert("temporal-namespace", namespace);
-            }
-
-            // A migration copies only what a cluster holds. The target would search its archival for each run that it lacks.
-            request
-                .metadata_mut()
-                .insert(SKIP_ARCHIVAL_HEADER, MetadataValue::from_static("true"));
-
             // The wait for the first turn does not count against the timeout.
             let deadline = *deadline.get_or_insert(self.host.uptime() + RETRY_TIMEOUT.get());
-            match self.host.send(self.side, path.clone(), request).await {
-                Err(status)
-                    if RETRIED.contains(&status.code()) && self.host.uptime() < deadline =>
-                {
-                    self.host.sleep(backoff.advance()).await;
+            let request = self.grpc_request(&encoded);
+            let status = match self.host.send(self.side, path.clone(), request).await {
+                Err(status) if RETRIED.contains(&status.code()) => status,
+                response => {
+                    lock(&self.limited_since).remove(method);
+                    return response;
                 }
-                response => return response,
+            };
+
+            // Calls compete for a rate limit, and an unlucky one can lose for long. It goes on while others get through.
+            let now = self.host.uptime();
+            let mut may_retry = now < deadline;
+            if status.code() == Code::ResourceExhausted {
+                let limited_since = *lock(&self.limited_since).entry(method).or_insert(now);
+                let timeout = match retries {
+                    Retries::Patient => FENCE_RETRY_TIMEOUT.get(),
+                    _ => RETRY_TIMEOUT.get(),
+                };
+                may_retry |= now < limited_since + timeout;
             }
+
+            if retries == Retries::None || !may_retry {
+                return Err(status);
+            }
+            self.host.sleep(backoff.advance()).await;
         }
     }
 
-    /// Counts a call, and waits until the rate limit allows it.
+    fn grpc_request(&self, encoded: &[u8]) -> Request<Frame> {
+        let mut request = Request::new(Frame::of_encoded(encoded));
+        request.set_timeout(CALL_TIMEOUT.get());
+
+        // Proxies route by this header.
+        if let Ok(namespace) = self.namespace.parse() {
+            request
+                .metadata_mut()
+                .insert("temporal-namespace", namespace);
+        }
+
+        // A migration copies only what a cluster holds. The target would search its archival for each run that it lacks.
+        request
+            .metadata_mut()
+            .insert(SKIP_ARCHIVAL_HEADER, MetadataValue::from_static("true"));
+        request
+    }
+
+    /// Waits until the rate limit allows a call.
     async fn await_turn(&self) {
-        self.calls.fetch_add(1, Ordering::Relaxed);
         let now = self.host.uptime();
         let turn = {
             let mut next = lock(&self.next_call);
@@ -181,12 +264,17 @@ impl Server {
         request: Q,
     ) -> Items<'_, Q::Item> {
         self.list(request)
-            .filter_map(|item| async { unless(item, &[Code::Unimplemented]).transpose() })
+            .filter(|item| std::future::ready(!item.as_ref().is_err_and(is_unsupported)))
             .boxed()
     }
 }
 
 pub(crate) type Items<'a, T> = BoxStream<'a, Result<T>>;
+
+/// Whether a call has failed because the server lacks its feature, or has turned it off.
+pub(crate) fn is_unsupported(error: &Error) -> bool {
+    error.is(&[Code::Unimplemented]) || is_switched_off(error)
+}
 
 /// Turns an error with one of these status codes into `Ok(None)`.
 pub(crate) fn unless<T>(result: Result<T>, codes: &[Code]) -> Result<Option<T>> {
