@@ -67,6 +67,10 @@ pub struct Report {
     pub namespace: String,
     /// "none", or the phase in lower case.
     pub phase: String,
+    /// The version of Temporal that the source says it is. `None` if it does not, or was not asked.
+    pub source_version: Option<String>,
+    /// How late the source's lists were. `None` if that was not measured.
+    pub list_lag_seconds: Option<f64>,
     /// The open runs that the last pass listed at the source.
     pub open_runs: u64,
     /// The source's runs that have closed since `--closed-since`.

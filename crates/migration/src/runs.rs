@@ -482,6 +482,7 @@ impl Migration {
             return Ok(Some(Outcome::Stopped(obstacle)));
         }
 
+        self.note_undescribed_timeouts(run, &events);
         let exact = exact_copy(run, events, is_current);
 
         // A copy that is not sent, in a dry run or for its size, gets the target's check here, which gives the same
@@ -605,8 +606,9 @@ pub(crate) fn exact_copy(run: &Run, mut events: Vec<Bytes>, is_current: bool) ->
     if let Some(first) = events.first_mut() {
         add_workflow_id(first, &run.id.workflow_id);
     }
+    let description = crate::old_descriptions::completed(run, &events);
     RunCopy {
-        description: run.description.encode_to_vec().into(),
+        description: description.encode_to_vec().into(),
         events,
         is_current,
     }

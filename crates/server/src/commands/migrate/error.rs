@@ -48,7 +48,7 @@ pub enum StepError {
     UnknownMove { id: String },
     #[error("expected yes, got {answer:?}; --yes does not ask")]
     NotConfirmed { answer: String },
-    #[error("the source: {method}: {reason}; Temporal 1.29 and later are supported")]
+    #[error("the source: {method}: {reason}; Temporal 1.25 and later are supported")]
     SourceTooOld {
         method: &'static str,
         reason: String,

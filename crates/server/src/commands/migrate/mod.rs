@@ -145,6 +145,16 @@ async fn take_steps(
         .iter_mut()
         .filter(|migration| !is_cutover || migration.phase() != Phase::Open)
         .collect();
+    // What the source cannot do is said before anything changes, also if no question is asked.
+    for migration in &pending {
+        migration.examine().await.map_err(explain)?;
+        if is_cutover && flags.yes {
+            for line in finding_lines("warning", &migration.report().warnings) {
+                tell(line);
+            }
+        }
+    }
+
     // `begin` creates the namespace at the target, where it does no work yet. All must begin before one is prepared.
     for migration in &mut pending {
         migration.begin().await.map_err(explain)?;
@@ -322,6 +332,13 @@ fn print_report(report: &Report) {
         report.phase
     ));
 
+    if let Some(version) = &report.source_version {
+        say(format_args!(
+            "  version of the source: {}",
+            printable(version)
+        ));
+    }
+
     let counts = [
         ("open runs", report.open_runs),
         ("closed runs", report.closed_runs),
@@ -338,6 +355,7 @@ fn print_report(report: &Report) {
     }
 
     let times = [
+        ("lag of the source's lists", report.list_lag_seconds),
         ("estimated pause", report.estimated_pause_seconds),
         ("pause", report.pause_seconds),
     ];
