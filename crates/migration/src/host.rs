@@ -10,6 +10,8 @@ use mainstay_base::{Reason, Timestamp};
 use prost::Message;
 use tonic::{Code, Request, Status};
 
+use crate::Finding;
+
 /// One of the two clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
@@ -53,6 +55,8 @@ pub trait Host: Send + Sync {
     fn random(&self) -> u128;
     /// Shows progress to the user. It is called for each run.
     fn show(&self, progress: Progress<'_>);
+    /// Shows a blocker for which the report has no room.
+    fn show_blocker(&self, _: &Finding) {}
 }
 
 /// Why a step has stopped. It can be repeated.
