@@ -20,6 +20,7 @@ mod last_results;
 mod late_requests;
 mod leftovers;
 mod list_lag;
+mod lost_children;
 mod methods;
 mod missed;
 mod old_descriptions;

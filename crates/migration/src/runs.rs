@@ -419,6 +419,10 @@ impl Migration {
             return Ok(outcome);
         }
 
+        if self.options.is_dry_run && run.is_open() {
+            self.check_children(&run).await?;
+        }
+
         // A run that has closed may have a successor.
         let has_closed = has_changed && !run.is_open();
         if has_closed && (is_final || copy.is_some()) && !is_current {

@@ -198,9 +198,15 @@ impl Migration {
 
     /// Reports a problem that keeps the next phase from beginning. The current step goes on.
     pub(crate) fn block(&self, kind: &'static str, id: &str, problem: &str, remedy: &str) {
-        lock(&self.report)
-            .blockers
-            .add(Finding::new(kind, id, problem, remedy));
+        let blocker = Finding::new(kind, id, problem, remedy);
+        let is_listed = {
+            let blockers = &mut lock(&self.report).blockers;
+            blockers.add(blocker.clone());
+            blockers.listed.contains(&blocker)
+        };
+        if !is_listed {
+            self.host.show_blocker(&blocker);
+        }
     }
 
     /// Reports a problem that stops nothing.

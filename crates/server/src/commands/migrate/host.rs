@@ -136,6 +136,10 @@ impl Host for Connections {
         TokioRuntime::random()
     }
 
+    fn show_blocker(&self, blocker: &mainstay_migration::Finding) {
+        output::tell(super::finding_line("blocker", blocker));
+    }
+
     fn show(
         &self,
         Progress {

@@ -303,25 +303,23 @@ fn format_duration(seconds: f64) -> String {
 
 /// Formats warnings or blockers, each with its remedy.
 fn finding_lines(label: &str, findings: &Findings) -> Vec<String> {
-    let mut lines = Vec::new();
-    for Finding {
-        kind,
-        id,
-        problem,
-        remedy,
-    } in &findings.listed
-    {
-        lines.push(format!(
-            "  {label}: {kind} {id:?}: {}\n    remedy: {}",
-            printable(problem),
-            printable(remedy)
-        ));
-    }
+    let listed = findings.listed.iter();
+    let mut lines: Vec<_> = listed.map(|finding| finding_line(label, finding)).collect();
 
     if findings.omitted > 0 {
         lines.push(format!("  and {} more {label}s", findings.omitted));
     }
     lines
+}
+
+fn finding_line(label: &str, finding: &Finding) -> String {
+    format!(
+        "  {label}: {} {:?}: {}\n    remedy: {}",
+        finding.kind,
+        finding.id,
+        printable(&finding.problem),
+        printable(&finding.remedy)
+    )
 }
 
 /// Prints a namespace's phase, the counts that are not zero, its pause, and its findings.
