@@ -15,6 +15,8 @@ const TASK_TIMEOUT: Knob<Duration> =
     Knob::near("migration: expected task timeout", Duration::from_secs(10));
 /// Fewer calls show the source's latency, and not its throughput.
 const SAMPLE_CALLS_MIN: u64 = 100;
+/// Temporal's default limit for descriptions of worker versions.
+const VERSION_READS_PER_SECOND: f64 = 50.0;
 const SHORT_TIMEOUTS_MAX: usize = 20;
 /// The timeout of a failing workflow task doubles, and SDKs let it run out. From these attempts on it is 20 s, and longer than the final pass waits.
 const SLOW_FROM_ATTEMPT: i32 = 5;
@@ -44,9 +46,14 @@ impl Migration {
         };
         let per_call = measured.max(1.0 / f64::from(self.options.rate.get()));
 
+        let versions: usize = {
+            let deployments = self.deployments.lock().await;
+            deployments.iter().map(|it| it.versions.len()).sum()
+        };
+        let limited_seconds =
+            self.fence_seconds(queues).await + versions as f64 / VERSION_READS_PER_SECOND;
         let waits = self.expected_list_wait() + TASK_TIMEOUT.get();
-        let seconds =
-            calls as f64 * per_call + waits.as_secs_f64() + self.fence_seconds(queues).await;
+        let seconds = calls as f64 * per_call + limited_seconds + waits.as_secs_f64();
         lock(&self.report).estimated_pause_seconds = Some(seconds);
 
         for (_, id) in lock(&self.short_timeouts)

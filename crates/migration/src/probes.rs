@@ -161,27 +161,10 @@ impl Migration {
         self.require_if_supported(jobs, steps).await?;
 
         let deployments = request!(source, api::ListWorkerDeploymentsRequest {});
-        let first = match source.call(&deployments).await {
-            Ok(page) => page.worker_deployments.into_iter().next(),
-            Err(error) => {
-                let is_off = is_switched_off(&error);
-                let refusal = refusal_of(error)?;
-                if is_off {
-                    self.report_hidden_deployments().await?;
-                } else if !refusal.is_unsupported {
-                    self.block_for(&refusal, steps);
-                }
-                None
-            }
-        };
-        if let Some(deployment) = first {
-            let describe = request!(
-                source,
-                api::DescribeWorkerDeploymentRequest {
-                    deployment_name: deployment.name
-                }
-            );
-            self.require(describe, steps).await?;
+        match source.call(&deployments).await {
+            Err(error) if is_switched_off(&error) => self.report_hidden_deployments().await?,
+            Err(error) if !is_unsupported(&error) => self.block_for(&refusal_of(error)?, steps),
+            _ => {}
         }
         Ok(())
     }
