@@ -1,7 +1,7 @@
 //! Adds to the description of a run what older releases of Temporal leave out, and the import needs. It follows from the
 //! history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use mainstay_api::temporal::enums::v1::{EventType, PendingActivityState};
@@ -13,67 +13,74 @@ use mainstay_api::time::{nanos, time, time_ns};
 use crate::Migration;
 use crate::runs::{Run, decoded};
 
+/// The description to import with a run's `events`.
+pub(crate) fn completed(run: &Run, events: &[Bytes]) -> DescribeWorkflowExecutionResponse {
+    let mut description = run.description.clone();
+
+    // Temporal 1.27 is the first to have it.
+    if description.workflow_extended_info.is_none() {
+        description.workflow_extended_info = extended_info(run, events);
+    }
+
+    let scheduled = scheduled_events(run, events);
+    for activity in &mut description.pending_activities {
+        if let Some(event) = scheduled.get(activity.activity_id.as_str()) {
+            complete_times(activity, event.time_ns);
+        }
+    }
+    description
+}
+
 impl Migration {
-    /// The description to import with a run's `events`.
-    pub(crate) fn complete_description(
-        &self,
-        run: &Run,
-        events: &[Bytes],
-    ) -> DescribeWorkflowExecutionResponse {
-        let mut description = run.description.clone();
-
-        // Temporal 1.27 is the first to have it.
-        if description.workflow_extended_info.is_none() {
-            description.workflow_extended_info = extended_info(run, events);
-        }
-
-        // Temporal 1.28 is the first to show the options of activities.
-        let activities = &mut description.pending_activities;
-        if activities.iter().any(|it| it.activity_options.is_none()) {
-            self.complete_activities(run, activities, events);
-        }
-        description
-    }
-
-    fn complete_activities(
-        &self,
-        run: &Run,
-        activities: &mut [PendingActivityInfo],
-        events: &[Bytes],
-    ) {
-        // An id can be used again, so the last event with it counts.
-        let mut scheduled_by_id: BTreeMap<String, _> = activities
-            .iter()
-            .map(|activity| (activity.activity_id.clone(), None))
-            .collect();
-        for event in decoded(events) {
-            if let Some(Attributes::ActivityTaskScheduledEventAttributes(scheduled)) =
-                event.attributes
-                && let Some(entry) = scheduled_by_id.get_mut(&scheduled.activity_id)
-            {
-                *entry = Some((time_ns(event.event_time.as_ref()), scheduled));
+    /// Does for the activities whose description has no options what [`Self::note_short_timeouts`] does for the others.
+    pub(crate) fn note_undescribed_timeouts(&self, run: &Run, events: &[Bytes]) {
+        for event in scheduled_events(run, events).values() {
+            if run.is_open() && event.has_one_attempt {
+                self.note_only_attempt(run, event.timeouts_ns);
             }
         }
+    }
+}
 
-        for activity in activities {
-            let Some(Some((event_ns, scheduled))) = scheduled_by_id.get(&activity.activity_id)
-            else {
-                continue;
+/// What the Scheduled event of an activity says.
+struct Scheduled {
+    time_ns: i64,
+    has_one_attempt: bool,
+    timeouts_ns: [i64; 4],
+}
+
+/// The events of the pending activities that are described without their options, as before Temporal 1.28, by their ids.
+fn scheduled_events<'a>(run: &'a Run, events: &[Bytes]) -> BTreeMap<&'a str, Scheduled> {
+    let pending = run.description.pending_activities.iter();
+    let ids: BTreeSet<&str> = pending
+        .filter(|activity| activity.activity_options.is_none())
+        .map(|activity| activity.activity_id.as_str())
+        .collect();
+    let mut by_id = BTreeMap::new();
+    if ids.is_empty() {
+        return by_id;
+    }
+
+    // An id can be used again, so the last event with it counts.
+    for event in decoded(events) {
+        if let Some(Attributes::ActivityTaskScheduledEventAttributes(a)) = event.attributes
+            && let Some(id) = ids.get(a.activity_id.as_str())
+        {
+            let timeouts = [
+                a.schedule_to_close_timeout,
+                a.schedule_to_start_timeout,
+                a.start_to_close_timeout,
+                a.heartbeat_timeout,
+            ];
+            let scheduled = Scheduled {
+                time_ns: time_ns(event.event_time.as_ref()),
+                has_one_attempt: a.retry_policy.unwrap_or_default().maximum_attempts == 1,
+                timeouts_ns: timeouts.map(|timeout| nanos(timeout.as_ref())),
             };
-            complete_times(activity, *event_ns);
-
-            if run.is_open() && activity.maximum_attempts == 1 {
-                let timeouts_ns = [
-                    scheduled.schedule_to_close_timeout,
-                    scheduled.schedule_to_start_timeout,
-                    scheduled.start_to_close_timeout,
-                    scheduled.heartbeat_timeout,
-                ]
-                .map(|timeout| nanos(timeout.as_ref()));
-                self.note_only_attempt(run, timeouts_ns);
-            }
+            by_id.insert(*id, scheduled);
         }
     }
+    by_id
 }
 
 /// Temporal 1.25 shows one time of an activity: when its attempt has started, or else when it is due. `event_ns` is the time
