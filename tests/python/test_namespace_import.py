@@ -1,6 +1,7 @@
 """A namespace that was deleted by mistake comes back from a backup, in the server that lost it."""
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 from conftest import a_worker
 from google.protobuf.duration_pb2 import Duration
+from plain_client import HOUR, PlainClient
 from support import Server, eventually
 from temporalio import workflow
 from temporalio.api.common.v1 import WorkflowExecution
@@ -22,6 +24,9 @@ from workflows import Notes
 
 RETENTION_S = 5 * 86_400
 ENDS_WITHIN_S = 60
+RULES_ON = ("--dynamic-config-value", "frontend.workflowRulesAPIsEnabled=true")
+RULE = {"id": "hold", "activity_start": {"predicate": "ActivityType = 'Refund'"}, "actions": [{"activity_pause": {}}]}
+PAYMENTS = {"task_queue": "payments", "task_queue_type": "TASK_QUEUE_TYPE_ACTIVITY"}
 
 
 @workflow.defn(sandboxed=False)
@@ -116,6 +121,49 @@ async def test_one_that_is_refused_keeps_no_other_out(tmp_path: Path) -> None:
         assert "1 did not come back" in refused(answer)
         assert "workflow family is refused: the workflow waited for its child" in answer.stdout and "1 go on, 1 are there" in answer.stdout
         assert "1 go on, 2 are there" in done(mainstay(*bring, "--accept-lost-children"))
+
+
+def controls(server: Server) -> tuple[list[str], float, dict[str, float], int]:
+    """The rules of `shop`, and the rate limit, weights and concurrency limit of its queue `payments`."""
+    client = PlainClient(server, "shop")
+    config = client.call("DescribeTaskQueue", **PAYMENTS | {"task_queue": {"name": "payments"}}, report_config=True).config
+    rules = [rule.spec.id for rule in client.call("ListWorkflowRules").rules]
+    limits = json.loads(done(mainstay("task-queue", "describe", "-t", "payments", "-n", "shop", "-o", "json", "--address", server.address)))
+    return rules, config.queue_rate_limit.rate_limit.requests_per_second, dict(config.fairness_weight_overrides), limits.get("maxRunning") or 0
+
+
+async def test_rules_limits_and_callbacks_come_back_with_a_deleted_namespace(tmp_path: Path) -> None:
+    with Server(*RULES_ON, data_dir=tmp_path / "data", log=tmp_path / "log") as server, Server(log=tmp_path / "log") as without_rules:
+        operator, client = (await register(server, "shop")).operator_service, PlainClient(server, "shop")
+        limit = ("task-queue", "limit", "-t", "payments", "-n", "shop", "--allow-unknown", "--address", server.address)
+        client.call("CreateWorkflowRule", spec=RULE)
+        client.call("UpdateTaskQueueConfig", **PAYMENTS, update_queue_rate_limit={"rate_limit": {"requests_per_second": 5}},
+                    set_fairness_weight_overrides={"gold": 2})
+        done(mainstay(*limit, "--max-running", "3"))
+        client.call("StartActivityExecution", activity_id="charge", activity_type={"name": "Charge"}, task_queue={"name": "payments"},
+                    start_to_close_timeout=HOUR, completion_callbacks=[{"nexus": {"url": "temporal://system"}}])
+        bring = ("namespace", "import", back_up(server, tmp_path), "-n", "shop", "--address")
+
+        client.call("DeleteWorkflowRule", rule_id="hold")
+        done(mainstay(*limit, "--clear"))
+        done(mainstay(*bring, server.address))
+        assert controls(server) == ([], 5, {"gold": 2}, 0), "what an operator has lifted since the backup stays lifted"
+
+        await operator.delete_namespace(DeleteNamespaceRequest(namespace="shop"))
+        told = done(mainstay(*bring, server.address, "--dry-run"))
+        assert "workflow rule hold is missing" in told and told.count("of task queue payments is missing") == 2, told
+        told = done(mainstay(*bring, server.address))
+        assert "workflow rule hold is there again" in told, told
+        assert controls(server) == (["hold"], 5, {"gold": 2}, 3)
+        callbacks = client.call("DescribeActivityExecution", activity_id="charge").callbacks
+        assert [shown.info.callback.nexus.url for shown in callbacks] == ["temporal://system"]
+
+        client.call("UpdateTaskQueueConfig", **PAYMENTS, update_queue_rate_limit={"rate_limit": {"requests_per_second": 9}})
+        assert "there again" not in done(mainstay(*bring, server.address))
+        assert controls(server) == (["hold"], 9, {"gold": 2}, 3)
+
+        told = done(mainstay(*bring, without_rules.address))
+        assert "workflow rule hold is refused" in told and "standalone activities: 1 go on" in told, told
 
 
 @pytest.mark.parametrize("how", ["continues as new", "is reset"])

@@ -1,13 +1,13 @@
 //! `mainstay namespace import`: continues a namespace's open workflows and schedules from a backup, where a running
 //! cluster lacks them.
 //!
+//! What is imported, and how, is decided by [`mainstay_migration::restore`].
+//!
 //! ```text
-//! source       reads the namespace from a restored directory
-//! destination  the calls that check for it in the cluster, and import it
-//! import       the order of the steps, and the report
+//! source  reads the namespace from a restored directory
+//! import  the flags, and what is printed
 //! ```
 
-mod destination;
 mod error;
 mod import;
 mod source;

@@ -8,10 +8,13 @@ use mainstay_api::RawHistory;
 use mainstay_api::record::{
     NamespaceRecord, NexusOperationRecord, StandaloneActivityRecord, VisibilityRecord,
 };
+use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_api::temporal::taskqueue::v1::TaskQueueConfig;
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse;
 use mainstay_base::{EntityKind, RunId, Slot, Timestamp};
-use mainstay_engine::{EntityKey, Table, schedule, standalone_activity};
+use mainstay_engine::{EntityKey, Table, schedule, standalone_activity, task_queue_config};
+use mainstay_migration::restore::{Backup, QueueSetting};
 use mainstay_shard::{ListSpace, METADATA_GROUP, Shard};
 use mainstay_storage::LogStore;
 use prost::Message;
@@ -22,7 +25,7 @@ use crate::data_dir::offline::{OfflineDirectory, Rows};
 
 /// A namespace as it was at the time of the backup. Its directory is locked against servers while this exists.
 pub struct Source {
-    pub record: NamespaceRecord,
+    record: NamespaceRecord,
     rows: Rows,
     directory: OfflineDirectory,
 }
@@ -61,7 +64,7 @@ impl Source {
     }
 
     /// Returns the ids of the open workflows. Children come first, since the import of a parent looks for them.
-    pub fn workflows(&self) -> Result<Vec<String>, DataDirError> {
+    fn workflows(&self) -> Result<Vec<String>, DataDirError> {
         let mut parents = BTreeMap::new();
         self.list(ListSpace::Open, |row| {
             parents.insert(row.workflow_id, row.parent_workflow_id);
@@ -70,7 +73,7 @@ impl Source {
     }
 
     /// Returns the ids of the schedules.
-    pub fn schedules(&self) -> Result<Vec<String>, DataDirError> {
+    fn schedules(&self) -> Result<Vec<String>, DataDirError> {
         let mut ids = Vec::new();
         self.list(ListSpace::Schedules, |row| {
             ids.push(EntityKind::Schedule.id_of(&row.workflow_id).to_owned())
@@ -78,55 +81,8 @@ impl Source {
         Ok(ids)
     }
 
-    /// Returns the history of a workflow's current run, followed by the events that were buffered for a worker's answer.
-    pub fn history(&self, workflow_id: &str) -> Result<RawHistory, DataDirError> {
-        let (shard, entity) = self.locate(workflow_id);
-        let Some(run) = self.current_run(&shard, &entity)? else {
-            let workflow_id = workflow_id.to_owned();
-            return Err(self.directory.unreadable(MissingWorkflow { workflow_id }));
-        };
-        let unreadable = |error| self.directory.unreadable(error);
-
-        // All events are read, oldest first.
-        let mut events = Vec::new();
-        shard
-            .history(&entity, run, 1, i64::MAX, false, &mut |(_, batch)| {
-                events.extend(batch.events);
-                true
-            })
-            .map_err(unreadable)?;
-
-        let buffered = shard
-            .records_of::<HistoryEvent>(&entity, Table::Buffered, Some(run))
-            .map_err(unreadable)?;
-        events.extend(
-            buffered
-                .iter()
-                .map(|(_, event)| event.encode_to_vec().into()),
-        );
-
-        Ok(RawHistory { events })
-    }
-
-    /// Describes a schedule as of its shard's last time.
-    pub fn schedule(&self, id: &str) -> Result<DescribeScheduleResponse, DataDirError> {
-        let (shard, entity) = self.locate(&EntityKind::Schedule.entity_id(id));
-        let then = Timestamp::from_nanos(
-            shard
-                .now()
-                .map_err(|error| self.directory.unreadable(error))?,
-        );
-        let read = shard.read(|store| schedule::describe(store, &entity, then));
-        read.map_err(|fault| self.directory.unreadable(fault))?
-            .map_err(|error| self.directory.unreadable(error))
-    }
-
     /// Returns the ids of the open standalone runs of a kind, which are listed in `space`.
-    pub fn open_runs(
-        &self,
-        kind: EntityKind,
-        space: ListSpace,
-    ) -> Result<Vec<String>, DataDirError> {
+    fn open_runs(&self, kind: EntityKind, space: ListSpace) -> Result<Vec<String>, DataDirError> {
         let mut ids = Vec::new();
         self.list(space, |row| {
             if row.close_ns == 0 {
@@ -134,33 +90,6 @@ impl Source {
             }
         })?;
         Ok(ids)
-    }
-
-    /// Returns the current run of a standalone activity.
-    pub fn activity(&self, id: &str) -> Result<StandaloneActivityRecord, DataDirError> {
-        let (shard, entity) = self.locate(&EntityKind::Activity.entity_id(id));
-        let read = shard.read(|store| standalone_activity::read(store, &entity, ""));
-        read.map_err(|fault| self.directory.unreadable(fault))?
-            .map_err(|error| self.directory.unreadable(error))
-    }
-
-    /// Returns a workflow's pending Nexus operations that have started, so that their handlers have a callback to it.
-    pub fn started_operations(
-        &self,
-        workflow_id: &str,
-    ) -> Result<Vec<NexusOperationRecord>, DataDirError> {
-        let (shard, entity) = self.locate(workflow_id);
-        let run = self.current_run(&shard, &entity)?;
-
-        let operations = shard
-            .records_of::<NexusOperationRecord>(&entity, Table::NexusOperation, run)
-            .map_err(|error| self.directory.unreadable(error))?;
-
-        Ok(operations
-            .into_iter()
-            .map(|(_, operation)| operation)
-            .filter(|operation| operation.started_ns != 0)
-            .collect())
     }
 
     fn current_run(
@@ -213,6 +142,108 @@ impl Source {
                 workflow_id: id.to_owned(),
             },
         )
+    }
+}
+
+impl Backup for Source {
+    type Error = DataDirError;
+
+    fn namespace(&self) -> &NamespaceRecord {
+        &self.record
+    }
+
+    fn queue_settings(&self) -> Result<Vec<QueueSetting>, DataDirError> {
+        let entity = EntityKey {
+            namespace_id: self.record.id.clone(),
+            workflow_id: String::new(),
+        };
+        let stored = self
+            .rows
+            .shard(METADATA_GROUP)
+            .records_of::<TaskQueueConfig>(&entity, Table::TaskQueueConfig, None)
+            .map_err(|error| self.directory.unreadable(error))?;
+
+        let mut settings = Vec::new();
+        for (row_id, config) in stored {
+            if let Some((kind, name)) = task_queue_config::of_row_id(&row_id) {
+                let kind = TaskQueueType::try_from(kind).unwrap_or_default();
+                settings.push(QueueSetting { name, kind, config });
+            }
+        }
+        Ok(settings)
+    }
+
+    fn open_ids(&self, kind: EntityKind) -> Result<Vec<String>, DataDirError> {
+        match kind {
+            EntityKind::Workflow => self.workflows(),
+            EntityKind::Schedule => self.schedules(),
+            EntityKind::Activity => self.open_runs(kind, ListSpace::Activities),
+            EntityKind::NexusOperation => self.open_runs(kind, ListSpace::NexusOperations),
+            // A batch job is never imported, so none is looked for.
+            EntityKind::BatchJob => Ok(Vec::new()),
+        }
+    }
+
+    fn history(&self, workflow_id: &str) -> Result<RawHistory, DataDirError> {
+        let (shard, entity) = self.locate(workflow_id);
+        let Some(run) = self.current_run(&shard, &entity)? else {
+            let workflow_id = workflow_id.to_owned();
+            return Err(self.directory.unreadable(MissingWorkflow { workflow_id }));
+        };
+        let unreadable = |error| self.directory.unreadable(error);
+
+        // All events are read, oldest first.
+        let mut events = Vec::new();
+        shard
+            .history(&entity, run, 1, i64::MAX, false, &mut |(_, batch)| {
+                events.extend(batch.events);
+                true
+            })
+            .map_err(unreadable)?;
+
+        let buffered = shard
+            .records_of::<HistoryEvent>(&entity, Table::Buffered, Some(run))
+            .map_err(unreadable)?;
+        events.extend(
+            buffered
+                .iter()
+                .map(|(_, event)| event.encode_to_vec().into()),
+        );
+
+        Ok(RawHistory { events })
+    }
+
+    fn operations(&self, workflow_id: &str) -> Result<Vec<NexusOperationRecord>, DataDirError> {
+        let (shard, entity) = self.locate(workflow_id);
+        let run = self.current_run(&shard, &entity)?;
+
+        let operations = shard
+            .records_of::<NexusOperationRecord>(&entity, Table::NexusOperation, run)
+            .map_err(|error| self.directory.unreadable(error))?;
+
+        Ok(operations
+            .into_iter()
+            .map(|(_, operation)| operation)
+            .collect())
+    }
+
+    fn schedule(&self, id: &str) -> Result<DescribeScheduleResponse, DataDirError> {
+        let (shard, entity) = self.locate(&EntityKind::Schedule.entity_id(id));
+        let then = Timestamp::from_nanos(
+            shard
+                .now()
+                .map_err(|error| self.directory.unreadable(error))?,
+        );
+        let read = shard.read(|store| schedule::describe(store, &entity, then));
+        read.map_err(|fault| self.directory.unreadable(fault))?
+            .map_err(|error| self.directory.unreadable(error))
+    }
+
+    fn activity(&self, id: &str) -> Result<StandaloneActivityRecord, DataDirError> {
+        let (shard, entity) = self.locate(&EntityKind::Activity.entity_id(id));
+        let read = shard.read(|store| standalone_activity::read(store, &entity, ""));
+        read.map_err(|fault| self.directory.unreadable(fault))?
+            .map_err(|error| self.directory.unreadable(error))
     }
 }
 
