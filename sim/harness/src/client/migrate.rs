@@ -66,9 +66,11 @@ pub(crate) enum Step {
     CopyRest,
     CutOver,
     Abort,
-    /// With `--accept-repeats`.
+    /// With `--accept-repeats` and `--accept-leftovers`.
     AbortAnyway,
     Finish,
+    /// With `--accept-leftovers`.
+    FinishAnyway,
 }
 
 /// The namespace to which a tenant or a script migrates.
@@ -199,6 +201,7 @@ pub(crate) async fn try_steps(source: &Namespace, steps: &str) -> Value {
         for step in steps.split(' ') {
             match step {
                 "dry-run" | "status" => {}
+                "examine" => migration.examine().await?,
                 "begin" => migration.begin().await?,
                 "prepare" => migration.prepare().await?,
                 "pollers" => migration.name_pollers().await?,
@@ -206,6 +209,7 @@ pub(crate) async fn try_steps(source: &Namespace, steps: &str) -> Value {
                 "open" => migration.open().await?,
                 "check-abort" => migration.check_abort(false)?,
                 "abort" | "abort-anyway" => migration.abort(step != "abort").await?,
+                "accept-leftovers" => migration.accept_leftovers(),
                 "check-finish" => migration.check_finish()?,
                 "finish" => migration.finish().await?,
                 skipped => drop(migration.skip(skipped.trim_start_matches("skip:")).await?),
@@ -238,13 +242,27 @@ async fn run(
     let mut migration = load(source, target, proxy, false).await?;
     match step {
         Step::Abort => migration.abort(false).await?,
-        Step::AbortAnyway => migration.abort(true).await?,
+        Step::AbortAnyway => {
+            migration.accept_leftovers();
+            migration.abort(true).await?;
+        }
         Step::Finish => migration.finish().await?,
+        Step::FinishAnyway => {
+            migration.accept_leftovers();
+            migration.finish().await?;
+        }
         _ if migration.phase() == Phase::Open => {}
         _ => {
             if step != Step::Prepare {
                 migration.skip(SKIPPED).await?;
             }
+            if step == Step::Prepare {
+                migration.examine().await?;
+                if migration.is_blocked() {
+                    return Ok(migration.report());
+                }
+            }
+
             migration.begin().await?;
             if step == Step::Prepare {
                 migration.prepare().await?

@@ -21,9 +21,6 @@ use mainstay_base::{Prng, features};
 use crate::client::faulty_source::SourceFaults;
 use crate::client::namespace::Namespace;
 
-/// Until the command copes with them, only stored shapes have faulty sources.
-const HAS_FAULTY_SOURCES: bool = false;
-
 /// The parameters of this tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
@@ -41,12 +38,12 @@ pub struct Migration {
 impl Migration {
     /// Draws it for a cluster that begins at this feature level.
     pub(super) fn draw(prng: &mut Prng, level: u32) -> Self {
-        let mut source = SourceFaults::draw(prng);
-        // An older target cannot take a run after it was opened.
-        source.hides_run &= level == features::NEWEST;
-        if !HAS_FAULTY_SOURCES {
-            source = SourceFaults::default();
+        let mut source = SourceFaults::default();
+        if prng.below(3) > 0 {
+            source = SourceFaults::draw(prng);
         }
+        // An older target cannot take a run after it was opened.
+        source.hides_run &= level >= features::MISSED_RUNS;
 
         Self {
             aborts: prng.below(5) == 0,

@@ -1,13 +1,14 @@
 //! An operator moves a namespace from a source that may be faulty. Where the source denies what a step needs, the operator
-//! aborts, and that must work.
+//! aborts, or finishes with what is left over. One of the two must work.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use mainstay_api::admin::GetMigrationRequest;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::sometimes;
-use mainstay_migration::{Findings, Report};
+use mainstay_migration::{Findings, Phase, Report};
 use mainstay_sim_runtime::draw;
 use serde_json::Value;
 
@@ -79,7 +80,9 @@ pub(super) async fn play(shape: &Migration, source: &Namespace) {
     if prepared.is_err() || shape.aborts {
         sometimes!(prepared.is_err(), "migration: aborted after a denial");
         old.during(async {
-            story.abort(Step::Abort).await;
+            if story.take(Step::Abort).await.is_err() {
+                story.insist_on(Step::AbortAnyway).await;
+            }
             checks::complete_from_outside(source, &old, ledger).await;
             story.forget_client().await;
             story.check_end(source, &Findings::default()).await;
@@ -90,8 +93,8 @@ pub(super) async fn play(shape: &Migration, source: &Namespace) {
 
     let finished = new.during(async {
         checks::complete_from_outside(target, &new, ledger).await;
-        let report = story.finish().await?;
-        story.check_end(target, &report.blockers).await;
+        let leftovers = story.finish().await?;
+        story.check_end(target, &leftovers).await;
         Ok::<(), Denied>(())
     });
     if finished.await.is_err() {
@@ -100,7 +103,7 @@ pub(super) async fn play(shape: &Migration, source: &Namespace) {
         let ledger = &Ledger::default();
         let old = Workers::new(source, ledger);
         old.during(async {
-            story.abort(Step::AbortAnyway).await;
+            story.insist_on(Step::AbortAnyway).await;
             story.check_end(source, &Findings::default()).await;
         })
         .await;
@@ -219,27 +222,43 @@ impl Story<'_> {
         }
     }
 
-    async fn finish(&mut self) -> Result<Report, Denied> {
+    /// Returns what `--finish` has named as left over. Fails if it is denied while an abort is still possible.
+    async fn finish(&mut self) -> Result<Findings, Denied> {
         self.proxy.enter(Stage::Finish);
         if self.shape.reuses_activity_id {
             settings::use_activity_id(&episode(self.target), "late activity").await;
         }
         self.forget_client().await;
-        self.take(Step::Finish).await
+
+        let denied = match self.take(Step::Finish).await {
+            Ok(report) => return Ok(report.blockers),
+            Err(denied) => denied,
+        };
+        let request = GetMigrationRequest {
+            namespace: TARGET.into(),
+            ..Default::default()
+        };
+        let record = succeed!(self.target, admin.get_migration, request).migration;
+        if record.unwrap_or_default().phase() == Phase::Open {
+            return Err(denied);
+        }
+
+        sometimes!("migration: finished with leftovers");
+        Ok(self.insist_on(Step::FinishAnyway).await.warnings)
     }
 
-    /// An abort is the last way out, so no denial may stop it.
-    async fn abort(&self, step: Step) {
-        if let Err(Denied(ending)) = self.take(step).await {
+    /// Takes a step that is the last way out, so no denial may stop it.
+    async fn insist_on(&self, step: Step) -> Report {
+        self.take(step).await.unwrap_or_else(|Denied(ending)| {
             violated(
                 Invariant::CopiesFollowOriginals,
                 format!("the migration can go neither forward nor back: {ending}"),
-            );
-        }
+            )
+        })
     }
 
-    /// All work ends in this namespace, but for what `--finish` has named in its `blockers`.
-    async fn check_end(&self, namespace: &Namespace, blockers: &Findings) {
+    /// All work ends in this namespace, but for what `--finish` has named as `leftovers`.
+    async fn check_end(&self, namespace: &Namespace, leftovers: &Findings) {
         let faults = &self.shape.source;
         let has_moved = namespace.name == TARGET;
 
@@ -252,7 +271,7 @@ impl Story<'_> {
             versions.check_and_end(&episode(namespace)).await;
         }
         for activity in &self.activities {
-            settings::check_activity(&episode(namespace), activity, blockers).await;
+            settings::check_activity(&episode(namespace), activity, leftovers).await;
         }
 
         if let Some(run) = &self.skipped {
@@ -275,7 +294,7 @@ impl Story<'_> {
 
         let mut expected_ids: Vec<&str> = Vec::new();
         expected_ids.extend(self.started.iter().map(|run| run.workflow_id.as_str()));
-        if !names(blockers, LATE) {
+        if !names(leftovers, LATE) {
             expected_ids.push(LATE);
         }
         checks::check_results(namespace, &expected_ids).await;
