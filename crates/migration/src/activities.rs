@@ -8,9 +8,8 @@ use mainstay_api::temporal::common::v1::{Link, link};
 use mainstay_api::temporal::enums::v1::{
     ActivityExecutionStatus, BatchOperationState, PendingActivityState,
 };
-use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_api::time::{duration, nanos, time_ns};
+use mainstay_api::time::time_ns;
 use mainstay_base::limits::LINKS_MAX;
 use mainstay_base::sync::lock;
 use tonic::Code;
@@ -19,7 +18,7 @@ use crate::finish::REASON;
 use crate::passes::{PAUSED, RUNNING};
 use crate::server::{Server, call, for_each, found, request, unless};
 use crate::switches::is_switched_off;
-use crate::{Migration, Result};
+use crate::{Migration, Result, requests};
 
 const KIND: &str = "standalone activity";
 const END_IT: &str = "let it end, or terminate it";
@@ -172,52 +171,26 @@ impl Migration {
     ) -> Option<api::StartActivityExecutionRequest> {
         let Activity { info, description } = activity;
         let is_untouched = info.run_state() == PendingActivityState::Scheduled && info.attempt <= 1;
-        if !is_untouched || !description.callbacks.is_empty() {
-            self.block(
-                KIND,
-                &info.activity_id,
-                "a worker has had it at the source, or it is paused or has a callback",
-                END_IT,
-            );
+        let problem = if is_untouched {
+            self.callback_problem(&info, &description)
+        } else {
+            Some("a worker has had it at the source, or it is paused")
+        };
+        if let Some(problem) = problem {
+            self.block(KIND, &info.activity_id, problem, END_IT);
             return None;
         }
 
-        // Only what is left of the start delay applies at the target.
-        let due_ns =
-            time_ns(info.schedule_time.as_ref()).saturating_add(nanos(info.start_delay.as_ref()));
-        let delay_ns = due_ns
-            .saturating_sub(self.now_ns())
-            .min(nanos(info.start_delay.as_ref()));
-
         // The copy gets a run id of its own, so only a link to the original tells it from another run with this id.
         let original = (info.links.len() < LINKS_MAX).then(|| self.link_to(&info));
-        Some(api::StartActivityExecutionRequest {
-            request_id: info.run_id,
-            activity_id: info.activity_id,
-            activity_type: info.activity_type,
-            task_queue: Some(TaskQueue {
-                name: info.task_queue,
-                ..TaskQueue::default()
-            }),
-            schedule_to_close_timeout: info.schedule_to_close_timeout,
-            schedule_to_start_timeout: info.schedule_to_start_timeout,
-            start_to_close_timeout: info.start_to_close_timeout,
-            heartbeat_timeout: info.heartbeat_timeout,
-            start_delay: duration(delay_ns).filter(|_| delay_ns > 0),
-            retry_policy: info.retry_policy,
-            input: description.input,
-            search_attributes: info.search_attributes,
-            header: info.header,
-            user_metadata: info.user_metadata,
-            priority: info.priority,
-            links: info.links.into_iter().chain(original).collect(),
-            ..request!(
-                self.target,
-                api::StartActivityExecutionRequest {
-                    identity: IDENTITY.into()
-                }
-            )
-        })
+        let mut start = api::StartActivityExecutionRequest {
+            namespace: self.target.namespace.clone(),
+            identity: IDENTITY.into(),
+            request_id: info.run_id.clone(),
+            ..requests::start_activity(info, description, self.now_ns())
+        };
+        start.links.extend(original);
+        Some(start)
     }
 
     /// A copy has a run id of its own, so only this link tells it from another run with the same activity id.
@@ -261,6 +234,17 @@ impl Migration {
                     &activity_id,
                     "it waits at the source, and the target does not have it",
                     remedy,
+                );
+                return Ok(());
+            }
+
+            let has_callbacks = !start.completion_callbacks.is_empty();
+            if has_callbacks && !self.has_copy_reported(&activity_id).await? {
+                self.block(
+                    KIND,
+                    &activity_id,
+                    "its termination at the source would send its callbacks before its copy has",
+                    "repeat the command when it has ended at the target",
                 );
                 return Ok(());
             }

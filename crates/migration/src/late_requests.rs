@@ -10,7 +10,7 @@ use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::{EventType, WorkflowIdReusePolicy};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as A};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_api::time::{duration, nanos, time_ns};
+use mainstay_api::time::time_ns;
 use mainstay_base::limits::IMPORT_SIZE_MAX;
 use mainstay_base::sometimes;
 use mainstay_base::sync::lock;
@@ -22,7 +22,7 @@ use crate::run_checks::author;
 use crate::runs::{Run, decoded, execution};
 use crate::server::{call, found, request};
 use crate::terminated::is_termination_by_finish;
-use crate::{Error, Migration, Result};
+use crate::{Error, Migration, Result, requests};
 
 /// The remedy of most blockers of this step.
 const COMPARE: &str =
@@ -261,20 +261,12 @@ impl Migration {
 
     /// Rebuilds the request that started a run from its first event, for the target.
     fn start_request(&self, run: &Run, first: HistoryEvent) -> api::StartWorkflowExecutionRequest {
-        let Some(A::WorkflowExecutionStartedEventAttributes(a)) = first.attributes else {
-            return Default::default();
-        };
-
         // With the original request id, the target deduplicates a start that the client has repeated there.
         let original_request = run
             .extended
             .request_id_infos
             .iter()
             .find(|(_, request)| request.event_type() == EventType::WorkflowExecutionStarted);
-        // Only what is left of the start delay.
-        let delay_ns = time_ns(run.info.execution_time.as_ref())
-            .saturating_sub(self.now_ns())
-            .min(nanos(a.first_workflow_task_backoff.as_ref()));
 
         api::StartWorkflowExecutionRequest {
             request_id: original_request
@@ -282,31 +274,11 @@ impl Migration {
                 .clone(),
             // No event records the original policy, and this one runs nothing twice.
             workflow_id_reuse_policy: WorkflowIdReusePolicy::RejectDuplicate as i32,
-            workflow_start_delay: duration(delay_ns)
-                .filter(|_| delay_ns > 0 && a.cron_schedule.is_empty()),
-            workflow_type: a.workflow_type,
-            task_queue: a.task_queue,
-            input: a.input,
-            workflow_execution_timeout: a.workflow_execution_timeout,
-            workflow_run_timeout: a.workflow_run_timeout,
-            workflow_task_timeout: a.workflow_task_timeout,
-            identity: a.identity,
-            retry_policy: a.retry_policy,
-            cron_schedule: a.cron_schedule,
-            memo: a.memo,
-            search_attributes: a.search_attributes,
-            header: a.header,
-            priority: a.priority,
-            versioning_override: a.versioning_override,
-            time_skipping_config: a.time_skipping_config,
-            user_metadata: first.user_metadata,
-            links: first.links,
-            ..request!(
-                self.target,
-                api::StartWorkflowExecutionRequest {
-                    workflow_id: run.id.workflow_id.clone()
-                }
-            )
+            namespace: self.target.namespace.clone(),
+            workflow_id: run.id.workflow_id.clone(),
+            // The source has called them when it terminated the run.
+            completion_callbacks: Vec::new(),
+            ..requests::start_workflow(first, self.now_ns()).unwrap_or_default()
         }
     }
 
@@ -316,29 +288,13 @@ impl Migration {
         // The same event always gets the same id, so repeating this step delivers nothing twice.
         let request_id = format!("{}:{}", run.run_id, event.event_id);
 
+        if let Some(mut signal) = requests::signal(&run.workflow_id, &event, &request_id) {
+            sometimes!("migration: late signal passed on");
+            signal.namespace.clone_from(&self.target.namespace);
+            return self.target.call(&signal).await.map(|_| true);
+        }
+
         match event.attributes {
-            Some(A::WorkflowExecutionSignaledEventAttributes(a)) => {
-                sometimes!("migration: late signal passed on");
-                let signal = api::SignalWorkflowExecutionRequest {
-                    request_id: if a.request_id.is_empty() {
-                        request_id
-                    } else {
-                        a.request_id
-                    },
-                    signal_name: a.signal_name,
-                    input: a.input,
-                    identity: a.identity,
-                    header: a.header,
-                    ..request!(
-                        self.target,
-                        api::SignalWorkflowExecutionRequest {
-                            workflow_execution,
-                            links: event.links
-                        }
-                    )
-                };
-                self.target.call(&signal).await.map(|_| true)
-            }
             Some(A::WorkflowExecutionCancelRequestedEventAttributes(a)) => call!(
                 self.target,
                 api::RequestCancelWorkflowExecutionRequest {

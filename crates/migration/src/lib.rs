@@ -3,8 +3,11 @@
 //! Its state is in the target's namespace, and in the reasons with which it pauses the source's task
 //! queues and schedules, so every step can be killed and repeated. Its memory does not grow with the
 //! number of runs. Read `steps` first. (Design: docs/internals/migration.md.)
+//!
+//! [`restore`] brings a namespace back from a backup, with the same client and requests.
 
 mod activities;
+mod activity_callbacks;
 mod damage;
 mod deployments;
 mod dialects;
@@ -29,6 +32,8 @@ mod probes;
 mod queues;
 mod raw_history;
 mod report;
+mod requests;
+pub mod restore;
 mod roster;
 mod run_checks;
 mod runs;

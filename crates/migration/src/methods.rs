@@ -68,6 +68,7 @@ macro_rules! paged_methods {
 methods! {
     "temporal.api.workflowservice.v1.WorkflowService": api {
         CountWorkflowExecutionsRequest => CountWorkflowExecutionsResponse,
+        CreateScheduleRequest => CreateScheduleResponse,
         CreateWorkflowRuleRequest => CreateWorkflowRuleResponse,
         DeleteActivityExecutionRequest => DeleteActivityExecutionResponse,
         DeleteScheduleRequest => DeleteScheduleResponse,

@@ -85,6 +85,47 @@ fn concurrency_update(
     })
 }
 
+/// The update that gives a queue with the `stored` configuration the `wanted` one, without a migration's pause. It does not
+/// name the queue. `None` if nothing differs.
+pub(crate) fn config_update(
+    wanted: TaskQueueConfig,
+    stored: TaskQueueConfig,
+) -> Option<api::UpdateTaskQueueConfigRequest> {
+    let update_if_changed = |wanted, stored| {
+        let wanted = user_limit(wanted).limit;
+        let is_changed = wanted.rate_limit != user_limit(stored).limit.rate_limit;
+        is_changed.then_some(wanted)
+    };
+    let queue_update = update_if_changed(wanted.queue_rate_limit, stored.queue_rate_limit);
+    let keys_update = update_if_changed(
+        wanted.fairness_keys_rate_limit_default,
+        stored.fairness_keys_rate_limit_default,
+    );
+    let concurrency_update = concurrency_update(
+        wanted.queue_concurrency_limit,
+        stored.queue_concurrency_limit,
+    );
+    let weights = wanted.fairness_weight_overrides;
+    let old_weights = stored.fairness_weight_overrides;
+    let changes_limit =
+        queue_update.is_some() || keys_update.is_some() || concurrency_update.is_some();
+    if !changes_limit && weights == old_weights {
+        return None;
+    }
+
+    Some(api::UpdateTaskQueueConfigRequest {
+        update_queue_concurrency_limit: concurrency_update,
+        update_queue_rate_limit: queue_update,
+        update_fairness_key_rate_limit_default: keys_update,
+        unset_fairness_weight_overrides: old_weights
+            .into_keys()
+            .filter(|key| !weights.contains_key(key))
+            .collect(),
+        set_fairness_weight_overrides: weights,
+        ..Default::default()
+    })
+}
+
 impl Server {
     async fn describe_queue(
         &self,
@@ -106,7 +147,11 @@ impl Server {
         .await
     }
 
-    async fn queue_config(&self, name: &str, kind: TaskQueueType) -> Result<TaskQueueConfig> {
+    pub(crate) async fn queue_config(
+        &self,
+        name: &str,
+        kind: TaskQueueType,
+    ) -> Result<TaskQueueConfig> {
         Ok(self
             .describe_queue(name, kind)
             .await?
@@ -322,41 +367,15 @@ impl Migration {
         let wanted = self.source.queue_config(&name, kind).await?;
         let stored = self.target.queue_config(&name, kind).await?;
 
-        let update_if_changed = |wanted, stored| {
-            let wanted = user_limit(wanted).limit;
-            let is_changed = wanted.rate_limit != user_limit(stored).limit.rate_limit;
-            is_changed.then_some(wanted)
-        };
-        let queue_update = update_if_changed(wanted.queue_rate_limit, stored.queue_rate_limit);
-        let keys_update = update_if_changed(
-            wanted.fairness_keys_rate_limit_default,
-            stored.fairness_keys_rate_limit_default,
-        );
-        let concurrency_update = concurrency_update(
-            wanted.queue_concurrency_limit,
-            stored.queue_concurrency_limit,
-        );
-        let weights = wanted.fairness_weight_overrides;
-        let old_weights = stored.fairness_weight_overrides;
-        let changes_limit =
-            queue_update.is_some() || keys_update.is_some() || concurrency_update.is_some();
-        if !changes_limit && weights == old_weights {
+        let Some(update) = config_update(wanted, stored) else {
             return Ok(());
-        }
-
+        };
         let request = api::UpdateTaskQueueConfigRequest {
-            update_queue_concurrency_limit: concurrency_update,
             namespace: self.target.namespace.clone(),
             identity: IDENTITY.into(),
             task_queue: name.clone(),
             task_queue_type: kind as i32,
-            update_queue_rate_limit: queue_update,
-            update_fairness_key_rate_limit_default: keys_update,
-            unset_fairness_weight_overrides: old_weights
-                .into_keys()
-                .filter(|key| !weights.contains_key(key))
-                .collect(),
-            set_fairness_weight_overrides: weights,
+            ..update
         };
         self.block_if_refused("task queue", &name, self.target.call(&request).await)
     }

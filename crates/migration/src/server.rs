@@ -69,6 +69,9 @@ pub(crate) struct Server {
     host: Arc<dyn Host>,
     side: Side,
     pub(crate) namespace: String,
+    pub(crate) call_timeout: Duration,
+    /// Whether a run that only the cluster's archival has counts as missing.
+    pub(crate) skips_archival: bool,
     /// The least time between two calls.
     interval: Duration,
     /// The earliest uptime at which the next call may be sent.
@@ -91,6 +94,8 @@ impl Server {
             host,
             side,
             namespace,
+            call_timeout: CALL_TIMEOUT.get(),
+            skips_archival: true,
             interval,
             next_call: Mutex::default(),
             calls: AtomicU64::new(0),
@@ -212,7 +217,7 @@ impl Server {
 
     fn grpc_request(&self, encoded: &[u8]) -> Request<Frame> {
         let mut request = Request::new(Frame::of_encoded(encoded));
-        request.set_timeout(CALL_TIMEOUT.get());
+        request.set_timeout(self.call_timeout);
 
         // Proxies route by this header.
         if let Ok(namespace) = self.namespace.parse() {
@@ -222,9 +227,11 @@ impl Server {
         }
 
         // A migration copies only what a cluster holds. The target would search its archival for each run that it lacks.
-        request
-            .metadata_mut()
-            .insert(SKIP_ARCHIVAL_HEADER, MetadataValue::from_static("true"));
+        if self.skips_archival {
+            request
+                .metadata_mut()
+                .insert(SKIP_ARCHIVAL_HEADER, MetadataValue::from_static("true"));
+        }
         request
     }
 

@@ -11,7 +11,7 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use tonic::Code;
 
 use crate::server::{call, request, unless};
-use crate::{Migration, Result};
+use crate::{Migration, Result, requests};
 
 /// What a server other than Mainstay answers to a call of AdminService.
 pub(crate) const NOT_MAINSTAY: [Code; 2] = [Code::Unimplemented, Code::PermissionDenied];
@@ -159,16 +159,12 @@ impl Migration {
                 None => {}
             }
 
-            let created = call!(
-                self.target,
-                api::CreateWorkflowRuleRequest {
-                    spec: rule.spec,
-                    identity: rule.created_by_identity,
-                    description: rule.description,
-                    request_id: self.new_id()
-                }
-            );
-            self.block_if_refused("workflow rule", &id, created.await)?;
+            let create = api::CreateWorkflowRuleRequest {
+                namespace: self.target.namespace.clone(),
+                request_id: self.new_id(),
+                ..requests::create_rule(rule)
+            };
+            self.block_if_refused("workflow rule", &id, self.target.call(&create).await)?;
         }
 
         for rule in stale {
@@ -204,28 +200,10 @@ impl Migration {
             }
         }
 
-        for TaskQueueLimits {
-            task_queue,
-            max_running,
-            max_running_per_key,
-            paused,
-            reason,
-            identity,
-            ..
-        } in wanted
-        {
-            // `clear` removes both limits before the given ones are set. With `allow_unknown`, the queue need not have
-            // workers or tasks at the target yet.
+        for limits in wanted {
             let set = SetTaskQueueLimitsRequest {
                 namespace: self.target.namespace.clone(),
-                task_queue,
-                max_running,
-                max_running_per_key,
-                paused: Some(paused),
-                reason,
-                identity,
-                clear: true,
-                allow_unknown: true,
+                ..requests::set_queue_limits(limits)
             };
             self.block_if_refused("task queue", &set.task_queue, self.target.call(&set).await)?;
         }

@@ -18,13 +18,13 @@ use tonic::{Code, Request, Status};
 
 use super::error::{MigrateError, StepError};
 use super::flags::MigrateFlags;
-use crate::client::Target;
+use crate::client::{ClientError, Target};
 use crate::output;
 
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// The [`Host`] of a real migration: gRPC connections to both clusters, the system's clocks, and the terminal.
-pub(super) struct Connections {
+pub(crate) struct Connections {
     pub(super) source: Target,
     pub(super) target: Target,
     source_channel: Connection,
@@ -54,6 +54,19 @@ impl Connections {
             target,
             source_channel,
             target_channel,
+            began: Instant::now(),
+            progress: Mutex::new(output::Progress::new()),
+        })
+    }
+
+    /// Connects to one cluster, for a restore, whose source is a directory.
+    pub(crate) async fn to_target_only(target: &Target) -> Result<Self, ClientError> {
+        let channel = target.connect(None).await?;
+        Ok(Self {
+            source: target.clone(),
+            target: target.clone(),
+            source_channel: channel.clone(),
+            target_channel: channel,
             began: Instant::now(),
             progress: Mutex::new(output::Progress::new()),
         })

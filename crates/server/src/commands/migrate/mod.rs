@@ -20,7 +20,7 @@ use ended_grants::EndedGrants;
 pub use error::MigrateError;
 use error::StepError;
 pub use flags::MigrateFlags;
-use host::Connections;
+pub(crate) use host::Connections;
 
 /// How often the source is asked for its pollers after the cutover.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
