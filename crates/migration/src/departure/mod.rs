@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use mainstay_api::admin::GetMigrationRequest;
 use mainstay_api::record::MigrationRecord;
+use mainstay_base::features;
 use mainstay_base::sync::lock;
 use serde::Serialize;
 
@@ -100,7 +101,7 @@ impl Departure {
         );
 
         let stored = call!(source, GetMigrationRequest {}).await?;
-        if !stored.can_depart {
+        if stored.limits.unwrap_or_default().feature_level < features::DEPARTURES {
             return Err(Error::Refused(
                 "the way back is available once all nodes of the cluster are upgraded".into(),
             ));

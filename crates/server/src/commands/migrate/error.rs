@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::flags::KEY_VARIABLE;
+use super::{back_flags, flags};
 use crate::client::ClientError;
 use crate::output::{UnknownFormat, printable};
 use crate::times::TimeError;
@@ -10,6 +10,8 @@ use crate::times::TimeError;
 /// What the operator must know if the command stops in the middle of a cutover.
 const WHILE_FENCED: &str =
     ". The source is fenced and the target is held: repeat the command, or go back with --abort";
+/// The same for the way back.
+const WHILE_HELD: &str = ". The source is held: repeat the command, or release it with --abort";
 
 /// Why the command has not done all that its flags ask for.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +37,20 @@ pub enum MigrateError {
     Undelivered,
     #[error("the migration is aborted, but a part of the source's fence is not lifted")]
     StillFenced,
+    #[error("--to-namespace needs exactly one --namespace, got {count}")]
+    RenamesSeveral { count: usize },
+    #[error("the source: {0}")]
+    HomeConnection(#[source] ClientError),
+    #[error("{}", about_destination(.0))]
+    DestinationConnection(#[source] ClientError),
+    #[error("{}{WHILE_HELD}", .0.printable())]
+    StepWhileHeld(#[source] StepError),
+    #[error("the migration is blocked{WHILE_HELD}")]
+    BlockedWhileHeld,
+    #[error("{}. The source serves again. Repeat --abort to delete the copies at the target", .0.printable())]
+    CopiesLeft(#[source] StepError),
+    #[error("the target is open, but lacks what the blockers name")]
+    Incomplete,
 }
 
 /// Why a step has stopped. The command can be repeated.
@@ -63,6 +79,18 @@ pub enum StepError {
         method: &'static str,
         source: Box<ClientError>,
     },
+    /// On the way back, a call of Mainstay.
+    #[error("the source: {method}: {source}")]
+    HomeCall {
+        method: &'static str,
+        source: Box<ClientError>,
+    },
+    /// On the way back, a call of Temporal.
+    #[error("{}", about_destination(&format_args!("{method}: {source}")))]
+    DestinationCall {
+        method: &'static str,
+        source: Box<ClientError>,
+    },
     /// The step does not fit the state of the two namespaces.
     #[error("{reason}")]
     Refused { reason: String },
@@ -75,24 +103,30 @@ impl StepError {
     }
 }
 
-/// Rewords a client's error for the source. Its advice names the usual connection flags, which are the target's here,
-/// and `--data-dir`, which the source does not have.
 fn about_source(error: &dyn Display) -> String {
-    let source_flags = [
-        ("--tls", "--from-tls"),
-        ("--api-key", "--from-api-key"),
-        ("--address", "--from"),
-        ("TEMPORAL_API_KEY", KEY_VARIABLE),
-    ];
+    format!(
+        "the source: {}",
+        reworded(error, "--from", flags::KEY_VARIABLE)
+    )
+}
 
-    let mut text = error.to_string();
-    for (target_flag, source_flag) in source_flags {
-        text = text.replace(target_flag, source_flag);
-    }
+fn about_destination(error: &dyn Display) -> String {
+    format!(
+        "the target: {}",
+        reworded(error, "--to", back_flags::KEY_VARIABLE)
+    )
+}
 
-    let without_socket_hint = text
-        .split("; on the server's own machine")
-        .next()
-        .unwrap_or_default();
-    format!("the source: {without_socket_hint}")
+/// Rewords a client's error for the side whose flags begin with `prefix`. Its advice names the usual connection flags, which
+/// are the other side's here, and `--data-dir`, which this side does not have.
+fn reworded(error: &dyn Display, prefix: &str, key_variable: &str) -> String {
+    let text = error
+        .to_string()
+        .replace("--tls", &format!("{prefix}-tls"))
+        .replace("--api-key", &format!("{prefix}-api-key"))
+        .replace("--address", prefix)
+        .replace("TEMPORAL_API_KEY", key_variable);
+
+    let without_socket_hint = text.split("; on the server's own machine").next();
+    without_socket_hint.unwrap_or_default().to_owned()
 }

@@ -2,9 +2,10 @@
 
 use std::num::NonZeroU32;
 
-use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use clap::{ArgGroup, Args};
 
+use super::back_flags::BackFlags;
 use crate::client::{ClientFlags, ConnectFlags, FlagValue};
 use crate::durations;
 
@@ -13,6 +14,8 @@ pub(super) const KEY_VARIABLE: &str = "TEMPORAL_FROM_API_KEY";
 
 /// Flags of `migrate`.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("other_side").args(["from", "from_profile", "to", "to_profile"]).multiple(true).required(true))]
+#[command(group = ArgGroup::new("may_repeat").args(["abort", "to", "to_profile"]).multiple(true))]
 pub struct MigrateFlags {
     /// The namespace to move. Repeat it for namespaces that call each other.
     #[arg(long, short = 'n', value_name = "NAMESPACE", required = true, value_parser = NonEmptyStringValueParser::new())]
@@ -26,14 +29,15 @@ pub struct MigrateFlags {
     /// Makes the cutover without asking: the source's workers and clients are stopped.
     #[arg(long, short = 'y', group = "step")]
     pub yes: bool,
-    /// Lifts the source's fence, and deletes the target's namespace unless it was opened.
+    /// Lifts the source's fence, and deletes the target's namespace unless it was opened. With --to it deletes only the open copies.
     #[arg(long, group = "step")]
     pub abort: bool,
-    /// Terminates the source's runs, and passes on what forgotten clients have sent there. There is no way back.
+    /// Terminates the source's runs, and passes on what forgotten clients have sent there. With --to it only checks the target once more. No abort is possible afterwards.
     #[arg(long, group = "step")]
     pub finish: bool,
     /// Aborts although the target was opened: the source repeats what was done there, and lacks what was accepted there.
-    #[arg(long, requires = "abort", conflicts_with_all = ["dry_run", "prepare", "yes", "finish"])]
+    /// In a cutover with --to: started attempts of activities run again at the target, and are not awaited.
+    #[arg(long, requires = "may_repeat", conflicts_with_all = ["dry_run", "prepare", "finish"])]
     pub accept_repeats: bool,
     /// Ends --finish or --abort although something stays undone or cannot be checked at the source. That is listed as warnings.
     #[arg(long, requires = "step", conflicts_with_all = ["dry_run", "prepare", "yes"])]
@@ -55,6 +59,8 @@ pub struct MigrateFlags {
     #[command(flatten)]
     pub source: SourceFlags,
     #[command(flatten)]
+    pub back: BackFlags,
+    #[command(flatten)]
     pub client: ClientFlags,
 }
 
@@ -63,7 +69,7 @@ pub struct MigrateFlags {
 #[command(next_help_heading = "Source")]
 pub struct SourceFlags {
     /// The gRPC address of the source.
-    #[arg(long, value_name = "ADDRESS:PORT", required_unless_present = "from_profile", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = NonEmptyStringValueParser::new())]
     pub from: Option<String>,
     /// A profile of the configuration file with its address and credentials.
     #[arg(long, value_name = "NAME")]

@@ -28,7 +28,9 @@ pub(crate) struct Connections {
     pub(super) source: Target,
     pub(super) target: Target,
     source_channel: Connection,
-    target_channel: Connection,
+    /// Only an abort of the way back goes on without it. Then this says why it is missing.
+    target_channel: Result<Connection, String>,
+    is_way_back: bool,
     began: Instant,
     progress: Mutex<output::Progress>,
 }
@@ -53,7 +55,37 @@ impl Connections {
             source,
             target,
             source_channel,
+            target_channel: Ok(target_channel),
+            is_way_back: false,
+            began: Instant::now(),
+            progress: Mutex::new(output::Progress::new()),
+        })
+    }
+
+    /// The same for the way back, where the usual connection flags are the source's.
+    pub(super) async fn open_back(flags: &MigrateFlags) -> Result<Self, MigrateError> {
+        let source =
+            Target::new(&flags.client.connect, None).map_err(MigrateError::HomeConnection)?;
+        let target =
+            Target::second(&flags.of_destination()).map_err(MigrateError::DestinationConnection)?;
+
+        let source_channel = source
+            .connect(None)
+            .await
+            .map_err(MigrateError::HomeConnection)?;
+        // A held source must be released even if the target is gone.
+        let target_channel = match target.connect(None).await {
+            Ok(channel) => Ok(channel),
+            Err(error) if flags.abort => Err(error.to_string()),
+            Err(error) => return Err(MigrateError::DestinationConnection(error)),
+        };
+
+        Ok(Self {
+            source,
+            target,
+            source_channel,
             target_channel,
+            is_way_back: true,
             began: Instant::now(),
             progress: Mutex::new(output::Progress::new()),
         })
@@ -84,6 +116,14 @@ impl Connections {
         };
 
         match side {
+            Side::Source if self.is_way_back => StepError::HomeCall {
+                method,
+                source: Box::new(self.source.call_error(&status)),
+            },
+            Side::Target if self.is_way_back => StepError::DestinationCall {
+                method,
+                source: Box::new(self.target.call_error(&status)),
+            },
             Side::Source if status.code() == Code::Unimplemented => StepError::SourceTooOld {
                 method,
                 reason: status.message().to_owned(),
@@ -109,9 +149,13 @@ impl Host for Connections {
         path: String,
         request: Request<Frame>,
     ) -> BoxFuture<'_, Result<Bytes, Status>> {
-        let channel = match side {
-            Side::Source => &self.source_channel,
-            Side::Target => &self.target_channel,
+        let channel = match (side, &self.target_channel) {
+            (Side::Source, _) => &self.source_channel,
+            (Side::Target, Ok(channel)) => channel,
+            // This code is not retried.
+            (Side::Target, Err(reason)) => {
+                return Box::pin(std::future::ready(Err(Status::unknown(reason))));
+            }
         };
         let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let broken = |text: &str| Status::unavailable(format!("the connection broke: {text}"));

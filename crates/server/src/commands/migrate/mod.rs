@@ -1,5 +1,7 @@
 //! `migrate`: takes each step of `mainstay_migration` for all namespaces before the next.
 
+mod back;
+mod back_flags;
 mod ended_grants;
 mod error;
 mod flags;
@@ -9,6 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mainstay_base::Timestamp;
 use mainstay_migration::{Error, Finding, Findings, Host, Migration, Options, Phase, Report};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
@@ -25,10 +28,33 @@ pub(crate) use host::Connections;
 /// How often the source is asked for its pollers after the cutover.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The move of one namespace, in either direction.
+trait Moving {
+    fn report(&self) -> Report;
+
+    /// Adds a warning to the report for each worker that has polled the source since the target was opened.
+    async fn name_pollers(&self) -> Result<(), Error>;
+}
+
+impl Moving for Migration {
+    fn report(&self) -> Report {
+        Self::report(self)
+    }
+
+    async fn name_pollers(&self) -> Result<(), Error> {
+        Self::name_pollers(self).await
+    }
+}
+
 /// Takes the steps that the flags choose, and prints a report for each namespace, also if a step has failed.
 pub fn run(global: &Global, flags: &MigrateFlags) -> Result<(), MigrateError> {
     let is_json = wants_json(global)?;
-    TokioRuntime::new(1).block_on(migrate(flags, is_json))
+    let runtime = TokioRuntime::new(1);
+    if flags.is_way_back() {
+        runtime.block_on(back::migrate(flags, is_json))
+    } else {
+        runtime.block_on(migrate(flags, is_json))
+    }
 }
 
 /// Takes the steps that the flags ask for, and prints each namespace's report, even after a failure. Fails if a step
@@ -66,15 +92,19 @@ async fn migrate(flags: &MigrateFlags, is_json: bool) -> Result<(), MigrateError
     }
 }
 
-/// Loads the migration of each namespace, with the progress of earlier commands, and applies `--skip`.
-async fn load(host: &Arc<Connections>, flags: &MigrateFlags) -> Result<Vec<Migration>, StepError> {
-    let explain = |error| host.step_error(error);
-    let closed_since = flags
+fn closed_since(host: &Connections, flags: &MigrateFlags) -> Result<Option<Timestamp>, StepError> {
+    flags
         .closed_since
         .as_ref()
         .map(|text| times::parse(text, host.now()))
         .transpose()
-        .map_err(StepError::InvalidClosedSince)?;
+        .map_err(StepError::InvalidClosedSince)
+}
+
+/// Loads the migration of each namespace, with the progress of earlier commands, and applies `--skip`.
+async fn load(host: &Arc<Connections>, flags: &MigrateFlags) -> Result<Vec<Migration>, StepError> {
+    let explain = |error| host.step_error(error);
+    let closed_since = closed_since(host, flags)?;
 
     let mut migrations = Vec::new();
     for name in BTreeSet::from_iter(&flags.namespace) {
@@ -225,7 +255,7 @@ async fn finish(migrations: &mut [Migration]) -> Result<(), Error> {
 /// Shows the warnings and the expected pause, and waits until the operator has stopped the source's workers.
 ///
 /// The answer may come from a pipe too, so that a script can stop its workers as late as a person would.
-fn confirm(host: &Connections, pending: &[&mut Migration]) -> Result<(), StepError> {
+fn confirm(host: &Connections, pending: &[&mut impl Moving]) -> Result<(), StepError> {
     for migration in pending {
         for line in finding_lines("warning", &migration.report().warnings) {
             tell(line);
@@ -260,7 +290,7 @@ fn confirm(host: &Connections, pending: &[&mut Migration]) -> Result<(), StepErr
 /// only when it is repeated.
 async fn watch(
     host: &Connections,
-    migrations: &[Migration],
+    migrations: &[impl Moving],
     duration: Duration,
 ) -> Result<(), Error> {
     let deadline = host.uptime().saturating_add(duration);
@@ -277,7 +307,6 @@ async fn watch(
         host.sleep(left.min(WATCH_INTERVAL)).await;
 
         for migration in migrations {
-            // This adds a warning to the report for each worker that has polled the source since the target was opened.
             migration.name_pollers().await?;
             for warning in migration.report().warnings.listed {
                 if warning.kind == "worker" && reported.insert(warning.id.clone()) {
