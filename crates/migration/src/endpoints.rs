@@ -142,6 +142,17 @@ impl Migration {
         let callers =
             unless(self.source.call(&request).await, &NOT_MAINSTAY)?.filter(|callers| !callers.all);
 
+        if self.is_departure && callers.is_some() {
+            let problem = "only some namespaces may call it, and Temporal lets all";
+            self.warn(
+                KIND,
+                &name,
+                problem,
+                "have its handlers check their callers",
+            );
+            return Ok(());
+        }
+
         // A list that the target has already may serve other namespaces.
         if let Some(mut callers) = callers
             && self.target.call(&request).await?.all

@@ -4,11 +4,14 @@
 //! queues and schedules, so every step can be killed and repeated. Its memory does not grow with the
 //! number of runs. Read `steps` first. (Design: docs/internals/migration.md.)
 //!
+//! [`Departure`] is the way back, from Mainstay to Temporal.
+//!
 //! [`restore`] brings a namespace back from a backup, with the same client and requests.
 
 mod activities;
 mod activity_callbacks;
 mod damage;
+mod departure;
 mod deployments;
 mod dialects;
 mod endpoints;
@@ -45,9 +48,11 @@ mod state;
 mod steps;
 mod switches;
 mod target_limits;
+pub mod temporal_admin;
 mod terminated;
 mod version;
 
+pub use departure::{Departure, DepartureOptions, DepartureReport};
 pub use host::{Error, Host, Progress, Side};
 pub use mainstay_api::record::migration_record::Phase;
 pub use report::{Finding, Findings, Report};

@@ -127,7 +127,7 @@ pub(crate) fn config_update(
 }
 
 impl Server {
-    async fn describe_queue(
+    pub(crate) async fn describe_queue(
         &self,
         name: &str,
         kind: TaskQueueType,
@@ -220,7 +220,7 @@ impl Migration {
     }
 
     /// Calls `work` for each task queue in the record, several at a time.
-    async fn for_each_queue<'a>(
+    pub(crate) async fn for_each_queue<'a>(
         &'a self,
         work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
     ) -> Result<()> {

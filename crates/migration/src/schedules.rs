@@ -30,7 +30,7 @@ const MATCHING_TIMES_MAX: usize = 100_000;
 /// A buffer holds 1,000 actions. One that is smaller than this has not dropped any lately.
 const BUFFER_NEARLY_FULL: i64 = 900;
 
-fn state(description: &mut Description) -> &mut ScheduleState {
+pub(crate) fn state(description: &mut Description) -> &mut ScheduleState {
     description
         .schedule
         .get_or_insert_default()
@@ -40,7 +40,7 @@ fn state(description: &mut Description) -> &mut ScheduleState {
 
 /// Removes the migration's pause from a description, and returns the time of the next action that it
 /// recorded, or 0 if there was none. `None` if the migration has not paused the schedule.
-fn take_pause(description: &mut Description) -> Option<i64> {
+pub(crate) fn take_pause(description: &mut Description) -> Option<i64> {
     let state = state(description);
     if !state.paused {
         return None;
@@ -54,7 +54,7 @@ fn take_pause(description: &mut Description) -> Option<i64> {
 }
 
 /// The time of a schedule's latest action, or 0 if it has taken none.
-fn last_action_ns(description: &Description) -> i64 {
+pub(crate) fn last_action_ns(description: &Description) -> i64 {
     let recent = description
         .info
         .iter()
@@ -104,7 +104,7 @@ impl Server {
     }
 
     /// Calls `work` with the id of each schedule, several at a time.
-    async fn for_each_schedule<'a>(
+    pub(crate) async fn for_each_schedule<'a>(
         &'a self,
         work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
     ) -> Result<()> {
@@ -153,7 +153,7 @@ impl Migration {
 
     /// Pauses a schedule at the source, unless it is paused already. The note of the pause records the time of the next
     /// action and the earlier note, so that either cluster can resume the schedule from there.
-    async fn pause_schedule(&self, id: String) -> Result<()> {
+    pub(crate) async fn pause_schedule(&self, id: String) -> Result<()> {
         let Some(mut description) = self.source.describe_schedule(&id).await? else {
             return Ok(());
         };
@@ -188,7 +188,7 @@ impl Migration {
 
     /// The time of the first action that a schedule has not taken, or 0 if there is none. A pause drops the
     /// buffered actions that wait for a running workflow, so the first of those counts.
-    async fn next_action_ns(&self, id: &str, description: &Description) -> Result<i64> {
+    pub(crate) async fn next_action_ns(&self, id: &str, description: &Description) -> Result<i64> {
         let info = description.info.clone().unwrap_or_default();
         let next_ns = time_ns(info.future_action_times.first());
         let policy = description
@@ -271,6 +271,7 @@ impl Migration {
         let Some(next_ns) = take_pause(&mut description) else {
             return Ok(());
         };
+        let next_ns = self.first_not_taken_ns(&id, next_ns).await?;
 
         // Actions are due at whole seconds, and none must fall between the end of the backfill and the patch.
         self.wait_for_early_in_second().await;
@@ -331,6 +332,31 @@ impl Migration {
             },
         )
         .await
+    }
+
+    /// The time from which a schedule's actions are taken by neither side, or 0 if none is to be made up. `next_ns` was next at
+    /// the source. A target that was open has gone on from there, and is held by now.
+    async fn first_not_taken_ns(&self, id: &str, next_ns: i64) -> Result<i64> {
+        let was_open = lock(&self.record).opened_ns != 0;
+        if !was_open || next_ns == 0 {
+            return Ok(next_ns);
+        }
+
+        // A schedule that was deleted or paused at the target was meant to take no further action.
+        let Some(mut copy) = self.target.describe_schedule(id).await? else {
+            return Ok(0);
+        };
+        if state(&mut copy).paused {
+            return Ok(0);
+        }
+
+        // Buffered actions are not taken yet, and follow the last one that was.
+        let after_last_ns = last_action_ns(&copy).saturating_add(SECOND / 100);
+        let info = copy.info.unwrap_or_default();
+        if info.buffer_size > 0 {
+            return Ok(next_ns.max(after_last_ns));
+        }
+        Ok(time_ns(info.future_action_times.first()))
     }
 
     /// Waits until the wall clock is early in a second. Actions are due at whole seconds, and none must fall

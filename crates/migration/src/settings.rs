@@ -106,7 +106,7 @@ impl Migration {
     }
 
     /// Adds the source's custom search attributes to the target. One with another type there is a blocker.
-    async fn copy_search_attributes(&self) -> Result<()> {
+    pub(crate) async fn copy_search_attributes(&self) -> Result<()> {
         let stored = call!(self.target, ListSearchAttributesRequest {})
             .await?
             .custom_attributes;

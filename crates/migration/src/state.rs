@@ -53,6 +53,8 @@ pub struct Migration {
     pub(crate) target: Server,
     /// The id of the namespace at the source.
     pub(crate) source_id: String,
+    /// Whether this is a part of the way back, whose record the source keeps.
+    pub(crate) is_departure: bool,
     /// Whether the source has confirmed `source_id`. If not, that is what the record says.
     is_source_verified: bool,
     /// The id of the namespace at the target. Empty while it does not exist.
@@ -126,15 +128,43 @@ impl Migration {
             ));
         }
 
+        if let Some(reason) = stored
+            .migration
+            .as_ref()
+            .and_then(MigrationRecord::why_superseded)
+        {
+            let name = &options.target;
+            return Err(Error::Refused(format!(
+                "namespace {name} at the target {reason}"
+            )));
+        }
+
         let record = stored.migration.unwrap_or(MigrationRecord {
             source_namespace_id: source_id.clone(),
             ..<_>::default()
         });
         check_source(&options, &record.source_namespace_id, &source_id)?;
+
+        Ok(Self {
+            is_source_verified,
+            target_id: stored.namespace_id,
+            is_target_occupied: stored.is_occupied,
+            ..Self::new(host, options, source, target, record)
+        })
+    }
+
+    /// A migration with this record, of whose target nothing is known yet.
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        options: Options,
+        source: Server,
+        target: Server,
+        record: MigrationRecord,
+    ) -> Self {
         let list_lag = (record.list_lag_ns > 0)
             .then(|| Duration::from_nanos(record.list_lag_ns.unsigned_abs()));
 
-        Ok(Self {
+        Self {
             report: Mutex::new(Report {
                 namespace: options.source.clone(),
                 ..Report::default()
@@ -143,10 +173,11 @@ impl Migration {
             options,
             source,
             target,
-            source_id,
-            is_source_verified,
-            target_id: stored.namespace_id,
-            is_target_occupied: stored.is_occupied,
+            source_id: record.source_namespace_id.clone(),
+            is_departure: false,
+            is_source_verified: true,
+            target_id: String::new(),
+            is_target_occupied: false,
             newly_skipped: Vec::new(),
             moved_anyway: Vec::new(),
             accepts_leftovers: false,
@@ -159,7 +190,16 @@ impl Migration {
             histories: Quota::new(HISTORY_QUOTA_BYTES.get(), 1),
             short_timeouts: Mutex::default(),
             writing: tokio::sync::Mutex::default(),
-        })
+        }
+    }
+
+    /// The side that is Mainstay and keeps the record, with the id of its namespace.
+    fn keeper(&self) -> (&Server, String) {
+        if self.is_departure {
+            (&self.source, self.source_id.clone())
+        } else {
+            (&self.target, self.target_id.clone())
+        }
     }
 
     /// Fails unless the source is the one that the migration began with.
@@ -264,11 +304,20 @@ impl Migration {
 
         if next != *lock(&self.record) && !self.options.is_dry_run {
             next.version += 1;
+            let mut stored = next.clone();
+            if self.is_departure {
+                stored = MigrationRecord {
+                    departure: Some(Box::new(stored)),
+                    ..<_>::default()
+                };
+            }
+
+            let (keeper, namespace_id) = self.keeper();
             call!(
-                self.target,
+                keeper,
                 PutMigrationRequest {
-                    namespace_id: self.target_id.clone(),
-                    migration: Some(next.clone())
+                    namespace_id,
+                    migration: Some(stored)
                 }
             )
             .await?;
@@ -289,10 +338,11 @@ impl Migration {
             pass: lock(&self.record).pass,
             change: Some(change),
         });
+        let (keeper, namespace_id) = self.keeper();
         let response = call!(
-            self.target,
+            keeper,
             ImportCopyRequest {
-                namespace_id: self.target_id.clone(),
+                namespace_id,
                 workflow_id: workflow_id.into(),
                 copy
             }
