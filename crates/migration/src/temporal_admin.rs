@@ -113,6 +113,12 @@ pub struct SchedulerState {
     /// The schedule takes each action after this time.
     #[prost(message, optional, tag = "3")]
     pub last_processed_time: Option<prost_types::Timestamp>,
+    /// The encoded `Payloads` that its next workflow gets.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub last_completion_result: Bytes,
+    /// The encoded `Failure` that its next workflow gets.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub continued_failure: Bytes,
     /// Counts changes, from 1.
     #[prost(int64, tag = "7")]
     pub conflict_token: i64,

@@ -321,8 +321,8 @@ impl Departure {
                 "let clients finish their calls before the cutover",
             ),
             (
-                "a schedule's next action does not get the result of its last one, and closed runs lose the record of their callbacks",
-                "nothing, unless workflows read that result",
+                "the histories of closed runs lose their callbacks, which the target would deliver again",
+                "save those that you need with `temporal workflow show`",
             ),
         ];
         for (problem, remedy) in losses {

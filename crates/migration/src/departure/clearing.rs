@@ -276,7 +276,7 @@ impl Departure {
         // The source is held, so its open runs name every copy, even those that the target does not list yet.
         let both = self.open_runs().map_ok(|id| {
             let latest = execution(&id.workflow_id, "");
-            futures_util::stream::iter([Ok(id), Ok(latest)])
+            futures_util::stream::iter([id, latest].map(Result::Ok))
         });
         for_each(both.try_flatten().boxed(), &|id| look_at(id).boxed()).await?;
         Ok(lock(used).take())

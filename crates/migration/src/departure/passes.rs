@@ -98,7 +98,7 @@ impl Departure {
         let total = self.count_where(filter).await?;
         let started_at = host.uptime();
 
-        let mut done = 0;
+        let mut done = 0_u64;
         let listed = self.runs_where(filter).inspect_ok(|_| {
             let share_left = total.saturating_sub(done) as f64 / done.max(1) as f64;
             host.show(Progress {

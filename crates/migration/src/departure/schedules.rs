@@ -156,7 +156,7 @@ fn scheduler_events(
         event(
             1,
             EventType::WorkflowExecutionStarted,
-            A::WorkflowExecutionStartedEventAttributes(started.into()),
+            A::WorkflowExecutionStartedEventAttributes(started),
         ),
         event(
             2,
@@ -317,8 +317,8 @@ impl Departure {
 
         let next_ns = migration.next_action_ns(&id, &description).await?;
         let now_ns = migration.now_ns();
-        let args =
-            self.scheduler_input(&id, &description, cursor_ns(&description, next_ns, now_ns));
+        let cursor_ns = cursor_ns(&description, next_ns, now_ns);
+        let args = self.scheduler_input(&id, &description, cursor_ns).await?;
         let events = scheduler_events(description, &args, &run_id, now_ns);
         if let Some(refusal) = self.import(&scheduler, &events).await? {
             migration.block(
@@ -332,19 +332,27 @@ impl Departure {
         self.read_back_schedule(&id).await
     }
 
-    fn scheduler_input(
+    async fn scheduler_input(
         &self,
         id: &str,
         description: &Description,
         cursor_ns: i64,
-    ) -> StartScheduleArgs {
+    ) -> Result<StartScheduleArgs> {
+        let mut last = ScheduleCopy {
+            schedule_id: id.into(),
+            ..<_>::default()
+        };
+        self.migration
+            .add_last_result(description, &mut last)
+            .await?;
+
         let mut info = description.info.clone().unwrap_or_default();
         info.future_action_times.clear();
         info.buffer_size = 0;
         // Temporal skips the actions from before an update, and buffered ones may be that old.
         info.update_time = info.update_time.filter(|at| time_ns(Some(at)) <= cursor_ns);
 
-        StartScheduleArgs {
+        Ok(StartScheduleArgs {
             schedule: description.schedule.clone(),
             info: Some(info),
             state: Some(SchedulerState {
@@ -354,8 +362,10 @@ impl Departure {
                 last_processed_time: time(cursor_ns),
                 conflict_token: 1,
                 need_refresh: true,
+                last_completion_result: last.last_result,
+                continued_failure: last.last_failure,
             }),
-        }
+        })
     }
 
     /// Reports a blocker unless the target's scheduler answers for a schedule, and understands it.
@@ -402,6 +412,8 @@ impl Departure {
         } else {
             None
         };
+        let is_answering = paused.is_some();
+
         // Without a next action the schedule goes on from now, which repeats none.
         let next_action_ns = match paused {
             Some(Some(mut copy)) => {
@@ -424,13 +436,17 @@ impl Departure {
         };
 
         sometimes!("departure: schedule taken back");
-        let copy = ScheduleCopy {
+        let mut copy = ScheduleCopy {
             schedule_id: id,
             description: description.encode_to_vec().into(),
             next_action_ns,
             run_id: migration.new_id(),
             ..<_>::default()
         };
+        // The last result is read from the target first.
+        if is_answering {
+            migration.add_last_result(&description, &mut copy).await?;
+        }
         migration.import("", Change::Schedule(copy)).await
     }
 

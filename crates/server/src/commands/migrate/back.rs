@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstay_migration::{Departure, DepartureOptions, DepartureReport, Error, Options, Phase};
+use mainstay_migration::{
+    Departure, DepartureOptions, DepartureReport, Error, Finding, Options, Phase,
+};
 
 use super::error::{MigrateError, StepError};
 use super::flags::MigrateFlags;
@@ -88,7 +90,7 @@ async fn load(
         options,
         replaces: flags.back.replace,
         accepts_repeats: flags.accept_repeats,
-        announce: Arc::new(|found| {
+        announce: Arc::new(|found: &Finding| {
             let problem = printable(&found.problem);
             tell(format_args!(
                 "in the way: {} {:?}: {problem}",
