@@ -98,7 +98,8 @@ impl Connections {
             source: target.clone(),
             target: target.clone(),
             source_channel: channel.clone(),
-            target_channel: channel,
+            target_channel: Ok(channel),
+            is_way_back: false,
             began: Instant::now(),
             progress: Mutex::new(output::Progress::new()),
         })

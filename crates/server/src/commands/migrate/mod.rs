@@ -49,7 +49,7 @@ impl Moving for Migration {
 /// Takes the steps that the flags choose, and prints a report for each namespace, also if a step has failed.
 pub fn run(global: &Global, flags: &MigrateFlags) -> Result<(), MigrateError> {
     let is_json = wants_json(global)?;
-    let runtime = TokioRuntime::new(1);
+    let mut runtime = TokioRuntime::new(1);
     if flags.is_way_back() {
         runtime.block_on(back::migrate(flags, is_json))
     } else {
