@@ -15,13 +15,32 @@ use tonic::{Code, Request, Status};
 
 use crate::client::faulty_source::{FaultySource, SourceFaults};
 use crate::client::namespace::Namespace;
+use crate::client::temporal::Temporal;
 use crate::client::{Client, is_calm_since, passing};
 use crate::violation::{Invariant, ensure};
 
-struct Connections {
+/// The connections of one process.
+pub(super) struct Connections {
     source: Client,
     target: Client,
     proxy: Arc<FaultySource>,
+    /// What answers in place of the target, on the way back.
+    temporal: Option<Arc<Temporal>>,
+}
+
+impl Connections {
+    pub(super) fn to_temporal(
+        source: &Namespace,
+        target: &Namespace,
+        temporal: &Arc<Temporal>,
+    ) -> Self {
+        Self {
+            source: source.reconnected().client,
+            target: target.reconnected().client,
+            proxy: Arc::new(FaultySource::new(SourceFaults::default())),
+            temporal: Some(Arc::clone(temporal)),
+        }
+    }
 }
 
 impl Host for Connections {
@@ -33,9 +52,10 @@ impl Host for Connections {
     ) -> BoxFuture<'_, Result<Bytes, Status>> {
         Box::pin(async move {
             let request = request.get_ref().message();
-            match side {
-                Side::Source => self.proxy.send(&self.source, &path, request).await,
-                Side::Target => self.target.send_encoded(&path, request).await,
+            match (side, &self.temporal) {
+                (Side::Source, _) => self.proxy.send(&self.source, &path, request).await,
+                (Side::Target, Some(temporal)) => temporal.send(&self.target, &path, request).await,
+                (Side::Target, None) => self.target.send_encoded(&path, request).await,
             }
         })
     }
@@ -166,26 +186,31 @@ pub(super) fn is_transient(error: &Error, began: Duration, was_killed: bool) -> 
     !is_calm_since(began) && (passing(method, status) || is_overtaken)
 }
 
-async fn load(
-    source: &Namespace,
-    target: &Namespace,
-    proxy: &Arc<FaultySource>,
-    is_dry_run: bool,
-) -> Result<Migration, Error> {
-    let options = Options {
+/// The options of either direction.
+pub(super) fn options(source: &Namespace, target: &Namespace, is_dry_run: bool) -> Options {
+    Options {
         source: source.name.into(),
         target: target.name.into(),
         namespaces: vec![source.name.into()],
         rate: 200.try_into().expect("not 0"),
         closed_since: Some(Timestamp::from_nanos(1)),
         is_dry_run,
-    };
+    }
+}
+
+async fn load(
+    source: &Namespace,
+    target: &Namespace,
+    proxy: &Arc<FaultySource>,
+    is_dry_run: bool,
+) -> Result<Migration, Error> {
     let connections = Connections {
         source: source.reconnected().client,
         target: target.reconnected().client,
         proxy: Arc::clone(proxy),
+        temporal: None,
     };
-    Migration::load(Arc::new(connections), options).await
+    Migration::load(Arc::new(connections), options(source, target, is_dry_run)).await
 }
 
 /// One process that takes the steps which a script names. Answers its report.

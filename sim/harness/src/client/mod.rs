@@ -4,11 +4,13 @@
 pub(crate) mod balancer;
 mod channel;
 pub(crate) mod credentials;
+pub(crate) mod depart;
 mod errors;
 pub(crate) mod faulty_source;
 pub(crate) mod migrate;
 pub(crate) mod namespace;
 pub(crate) mod tally;
+pub(crate) mod temporal;
 
 use std::future::Future;
 use std::net::SocketAddr;

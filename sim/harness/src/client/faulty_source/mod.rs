@@ -4,7 +4,7 @@
 
 mod faults;
 mod lists;
-mod old_version;
+pub(super) mod old_version;
 
 use std::sync::Mutex;
 use std::time::Duration;

@@ -23,7 +23,7 @@ const METHODS_SINCE: [(&str, u32); 10] = [
 pub(crate) const EXTENDED_INFO_SINCE: u32 = 27;
 
 /// Fails if that version would refuse the call.
-pub(super) fn admit(minor: u32, path: &str, method: &str, request: &[u8]) -> Result<(), Status> {
+pub(crate) fn admit(minor: u32, path: &str, method: &str, request: &[u8]) -> Result<(), Status> {
     if minor == 27 && method.contains("WorkerDeployment") {
         return Err(Status::permission_denied(
             "Deployments are disabled on this namespace.",

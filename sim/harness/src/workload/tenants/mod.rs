@@ -554,6 +554,8 @@ impl Tenant {
 
             Kind::LargeInputs(it) => it.work(&namespace).await,
             Kind::LargeResults => large_results::work(&namespace).await,
+            // The source of a way back stays held, with its open runs.
+            Kind::Migration(it) if it.way_back.is_some() => return it.work(&namespace).await,
             Kind::Migration(it) => it.work(&namespace).await,
             Kind::HotQueue => hot_queue::work(&namespace).await,
             Kind::FanOut(it) => it.work(&namespace).await,

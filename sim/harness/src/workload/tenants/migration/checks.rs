@@ -17,8 +17,8 @@ use super::workers::{Ledger, Workers, signals};
 use crate::client::namespace::{Namespace, once, sorted_ids, succeed};
 use crate::violation::{Invariant, ensure};
 
-const SCHEDULED: &str = "WorkflowType = 'scheduled'";
-const RUNNING: &str = "ExecutionStatus = 'Running'";
+pub(super) const SCHEDULED: &str = "WorkflowType = 'scheduled'";
+pub(super) const RUNNING: &str = "ExecutionStatus = 'Running'";
 
 pub(super) fn check(holds: bool, detail: impl FnOnce() -> String) {
     ensure(holds, Invariant::CopiesFollowOriginals, detail);
@@ -108,13 +108,13 @@ pub(super) async fn check_repeated_starts(namespace: &Namespace, started: &[Work
     }
 }
 
-/// Waits until all work is done. Each workflow of `expected_ids` has then completed, none has completed twice, and the
+/// Waits until all work is done, with so many scheduled `actions`. Each workflow of `expected_ids` has then completed, none has completed twice, and the
 /// signalled one has got each signal once.
-pub(super) async fn check_results(namespace: &Namespace, expected_ids: &[&str]) {
+pub(super) async fn check_results(namespace: &Namespace, expected_ids: &[&str], actions: usize) {
     // The first of these is a client's repetition.
     signal(namespace, SIGNALLED, "early").await;
     signal(namespace, SIGNALLED, "end").await;
-    while namespace.count(SCHEDULED).await.count < ACTIONS as i64
+    while namespace.count(SCHEDULED).await.count < actions as i64
         || namespace.count(RUNNING).await.count > 0
     {
         SimRuntime::sleep(Duration::from_secs(1)).await;

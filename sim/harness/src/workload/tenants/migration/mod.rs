@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! way_in    what the operator and the clients do, step by step
+//! way_back  the same for a move to Temporal
 //! work      the workflows and the schedule
 //! workers   their workers, which know each step that was finished
 //! settings  what else the namespace has
@@ -12,6 +13,7 @@
 mod checks;
 mod settings;
 mod versions;
+mod way_back;
 mod way_in;
 mod work;
 mod workers;
@@ -20,6 +22,7 @@ use mainstay_base::{Prng, features};
 
 use crate::client::faulty_source::SourceFaults;
 use crate::client::namespace::Namespace;
+use way_back::WayBack;
 
 /// The parameters of this tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -33,11 +36,20 @@ pub struct Migration {
     pub has_deployments: bool,
     /// What is wrong with the source.
     pub source: SourceFaults,
+    /// The namespace moves to a simulated Temporal instead. Then the other fields mean nothing.
+    pub way_back: Option<WayBack>,
 }
 
 impl Migration {
     /// Draws it for a cluster that begins at this feature level.
     pub(super) fn draw(prng: &mut Prng, level: u32) -> Self {
+        if level >= features::DEPARTURES && prng.below(3) == 0 {
+            return Self {
+                way_back: Some(WayBack::draw(prng)),
+                ..Self::default()
+            };
+        }
+
         let mut source = SourceFaults::default();
         if prng.below(3) > 0 {
             source = SourceFaults::draw(prng);
@@ -50,10 +62,14 @@ impl Migration {
             reuses_activity_id: prng.below(2) == 0,
             has_deployments: level >= features::COMPLETE_COPIES,
             source,
+            way_back: None,
         }
     }
 
     pub(super) async fn work(&self, source: &Namespace) {
-        Box::pin(way_in::play(self, source)).await;
+        match &self.way_back {
+            Some(way_back) => Box::pin(way_back.work(source)).await,
+            None => Box::pin(way_in::play(self, source)).await,
+        }
     }
 }

@@ -16,7 +16,7 @@ use super::Migration;
 use super::checks::{self, check, names};
 use super::settings::{self, Expectations};
 use super::versions::Versions;
-use super::work::{self, SIGNALLED, pause, signal, start};
+use super::work::{self, ACTIONS, SIGNALLED, pause, signal, start};
 use super::workers::{Ledger, Workers};
 use crate::client::faulty_source::{EXTENDED_INFO_SINCE, FaultySource, Stage};
 use crate::client::migrate::{Denied, SKIPPED, Step, TARGET, migrate};
@@ -297,7 +297,7 @@ impl Story<'_> {
         if !names(leftovers, LATE) {
             expected_ids.push(LATE);
         }
-        checks::check_results(namespace, &expected_ids).await;
+        checks::check_results(namespace, &expected_ids, ACTIONS).await;
         checks::check_schedule(namespace, !has_moved).await;
     }
 }

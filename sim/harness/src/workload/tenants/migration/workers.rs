@@ -52,6 +52,13 @@ pub(super) struct Ledger {
     pub(super) outside: Mutex<Vec<api::PollActivityTaskQueueResponse>>,
 }
 
+impl Ledger {
+    /// The attempts that have failed so far may be made again. What was completed may not.
+    pub(super) fn forget_attempts(&self) {
+        lock(&self.failed).clear();
+    }
+}
+
 /// A workflow worker and an activity worker.
 pub(super) struct Workers<'a> {
     namespace: &'a Namespace,
