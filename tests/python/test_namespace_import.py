@@ -25,6 +25,7 @@ from workflows import Notes
 RETENTION_S = 5 * 86_400
 ENDS_WITHIN_S = 60
 RULES_ON = ("--dynamic-config-value", "frontend.workflowRulesAPIsEnabled=true")
+CALLBACKS_ON = ("--dynamic-config-value", "activity.enableCallbacks=true")
 RULE = {"id": "hold", "activity_start": {"predicate": "ActivityType = 'Refund'"}, "actions": [{"activity_pause": {}}]}
 PAYMENTS = {"task_queue": "payments", "task_queue_type": "TASK_QUEUE_TYPE_ACTIVITY"}
 
@@ -133,7 +134,8 @@ def controls(server: Server) -> tuple[list[str], float, dict[str, float], int]:
 
 
 async def test_rules_limits_and_callbacks_come_back_with_a_deleted_namespace(tmp_path: Path) -> None:
-    with Server(*RULES_ON, data_dir=tmp_path / "data", log=tmp_path / "log") as server, Server(log=tmp_path / "log") as without_rules:
+    log = tmp_path / "log"
+    with Server(*RULES_ON, *CALLBACKS_ON, data_dir=tmp_path / "data", log=log) as server, Server(*CALLBACKS_ON, log=log) as without_rules:
         operator, client = (await register(server, "shop")).operator_service, PlainClient(server, "shop")
         limit = ("task-queue", "limit", "-t", "payments", "-n", "shop", "--allow-unknown", "--address", server.address)
         client.call("CreateWorkflowRule", spec=RULE)
