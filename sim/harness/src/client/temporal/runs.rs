@@ -86,7 +86,6 @@ impl Runs {
                 namespace: namespace.name.into(),
                 namespace_id: namespace_id.clone(),
                 migration: Some(record),
-                ..Default::default()
             };
             succeed!(namespace, admin.put_migration, request);
         }
@@ -219,6 +218,7 @@ impl Runs {
                 pass: 0,
                 change: Some(Change::MissedRun(missed)),
             }),
+            deployment: None,
         };
         succeed!(self.namespace, admin.import_copy, request);
     }
