@@ -57,6 +57,7 @@ SEARCH_ATTRIBUTE = r"workflow( row|\.workflow_execution_info)\.search_attributes
 OF_OLDER_SERVERS: dict[int, list[Reason]] = {
     28: [
         Reason(r"namespace\.replication_config\.state", NOT_SHOWN, was_empty),
+        Reason(r"version\.version_task_queues", "This version shows them only as `task_queue_infos`.", was_empty),
         Reason(SEARCH_ATTRIBUTE + "TemporalUsedWorkerDeploymentVersions", NOT_SHOWN, was_empty),
         Reason(r"workflow\.pending_activities\.activity_options\.priority\.\w+", NOT_SHOWN, was_empty),
         Reason(r"deployment( row|\.worker_deployment_info)\.routing_config\.revision_number", "This version counts no revisions, so the copy has the first.",

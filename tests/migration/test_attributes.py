@@ -49,7 +49,7 @@ async def test_lists_move_and_a_value_above_the_limit_blocks(tmp_path: Path) -> 
         old.call("UpdateNamespace", update_info={"data": {"mainstay.filterRules": "postgres"}})
         migrate = Command(source.address, target.address)
 
-        assert "frontend.searchAttributesSizeOfValueLimit" in (await migrate("--dry-run")).findings("warnings")["large"]
+        assert "frontend.searchAttributesSizeOfValueLimit" in (await migrate("--dry-run", code=1)).findings("blockers")["large"]
         blockers = (await migrate(*CUTOVER, code=1)).findings("blockers")
         assert blockers.keys() == {"large"} and "Color value size 3002 exceeds size limit 2048" in blockers["large"]
         assert (await migrate(*CUTOVER, "--skip=large")).report["filterRules"] == "postgres"

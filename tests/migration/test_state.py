@@ -10,6 +10,8 @@ import pytest
 import states
 from by_hand import await_listed, decide, describe, start
 from clusters import CUTOVER, SETTINGS_FLAGS, Command, temporal
+from grpc_relay import Relay
+from lists import missing_row
 from must_differ import COMPARED, NEVER_SET, reasons_for
 from plain_client import PlainClient, payloads
 from support import Server, succeeds, until
@@ -45,8 +47,8 @@ async def move_and_compare(source: Server, old: PlainClient, target: Server, min
     schedules = likeness.read_schedules(old)
     await Command(source.address, target.address, "-n", old.namespace)(*CUTOVER)
 
-    # The source's lists have caught up during the cutover.
-    before = likeness.read(old) | schedules
+    # The source's lists have caught up during the cutover. They may still show the marker by which it has learned that.
+    before = likeness.read_workflows(old, "WorkflowType = 'Any'") | likeness.read_namespace(old) | likeness.read_deployments(old) | schedules
     after = likeness.read(PlainClient(target, old.namespace))
     differences = likeness.unexplained(before, after, reasons_for(minor))
     assert not differences, "\n".join(map(repr, differences))
@@ -65,7 +67,8 @@ async def test_every_field_is_the_same_with_a_self_built_temporal(minor: int, ta
         await move_and_compare(server, register_namespace(server, f"from-{minor}"), target, minor)
 
 
-async def check_pinned_activity(old: PlainClient, new: PlainClient, migrate: Command) -> None:
+def pin_to_draining_version(old: PlainClient) -> None:
+    """The workflow `pinned` stays on the version `old`, and its activity waits on a second queue."""
     queues = {("Workflow", "orders"), ("Activity", "mail")}
     register(old, {"old": queues, "new": queues})
     route(old, "old")
@@ -75,8 +78,9 @@ async def check_pinned_activity(old: PlainClient, new: PlainClient, migrate: Com
     until(lambda: old.call("CountWorkflowExecutions", query="TemporalWorkflowVersioningBehavior = 'Pinned'").count)
     route(old, "new")
     until(lambda: describe_version(old, "old").HasField("drainage_info"))
-    await migrate(*CUTOVER)
 
+
+def check_pin_holds(new: PlainClient) -> None:
     # The workers of the current version start first. They get a later activity of the same queue, and not the pinned one.
     start_on(new, "orders", "later")
     decide_as(new, "new", "PINNED", "orders", schedule_activity_task=activity_on("mail"))
@@ -92,7 +96,27 @@ async def check_pinned_activity(old: PlainClient, new: PlainClient, migrate: Com
 
 
 async def test_pinned_activity_on_a_second_queue_stays_on_its_version(old: PlainClient, new: PlainClient, migrate: Command) -> None:
-    await check_pinned_activity(old, new, migrate)
+    pin_to_draining_version(old)
+    await migrate(*CUTOVER)
+    check_pin_holds(new)
+
+
+async def test_versions_move_although_no_list_shows_them(source: Server, old: PlainClient, target: Server, new: PlainClient) -> None:
+    pin_to_draining_version(old)
+    start_on(old, "orders", "missed", versioning_override={"behavior": "VERSIONING_BEHAVIOR_PINNED", "pinned_version": f"{DEPLOYMENT}.old"})
+    decide_as(old, "old", "PINNED", "orders")
+
+    with Relay(source) as relay:
+        relay.intercept("ListWorkerDeployments", lambda _call, _forward: b"")
+        hidden = missing_row(relay, "missed")
+        migrate = Command(relay.address, target.address, "-n", old.namespace)
+        await migrate(*CUTOVER)
+        check_pin_holds(new)
+
+        # A pinned run also moves after the target is open, when that takes no more deployments.
+        hidden.remove()
+        await migrate("--finish")
+    assert describe(new, "missed").workflow_execution_info.versioning_info.version == f"{DEPLOYMENT}.old"
 
 
 @long
@@ -100,20 +124,19 @@ async def test_pinned_activity_on_a_second_queue_stays_on_its_version(old: Plain
 async def test_pinned_activity_of_a_self_built_temporal_stays_on_its_version(minor: int, target: Server, tmp_path: Path) -> None:
     with self_built(f"1.{minor}", tmp_path, settings=states.SETTINGS) as server:
         old = register_namespace(server, f"pinned-{minor}")
-        await check_pinned_activity(old, PlainClient(target, old.namespace), Command(server.address, target.address, "-n", old.namespace))
+        pin_to_draining_version(old)
+        await Command(server.address, target.address, "-n", old.namespace)(*CUTOVER)
+    check_pin_holds(PlainClient(target, old.namespace))
 
 
 async def test_what_is_above_a_limit_of_the_target_blocks_and_names_the_setting(source: Server, old: PlainClient, tmp_path: Path) -> None:
-    states.add_attribute(old, source.address, "Color")
-    listed = {"indexed_fields": {"Color": states.value(["red", "blue"])}}
-    start(old, "listing", search_attributes=listed)
     start(old, "updating")
     decide(old, "updating")
     for number in range(12):
         states.accept_update(old, "updating", str(number))
     start(old, "large", input=payloads(3_000))
     register(old, {"1": {("Activity", "a"), ("Activity", "b")}})
-    await_listed(old, 3)
+    await_listed(old, 2)
     until(lambda: old.call("ListWorkerDeployments").worker_deployments)
 
     # One limit has its default, and two are lowered. The target's namespace does not exist during the dry run.
@@ -131,11 +154,7 @@ async def test_what_is_above_a_limit_of_the_target_blocks_and_names_the_setting(
         migrate = Command(source.address, target.address, "-n", old.namespace)
         assert "updating" not in (await migrate("--dry-run")).findings("warnings")
         await migrate(*CUTOVER)
-
-        new = PlainClient(target, old.namespace)
-        states.accept_update(new, "updating", "one more")
-        decide(new, "listing", continue_as_new_workflow_execution={"search_attributes": listed})
-        assert new.call("CountWorkflowExecutions", query="Color = 'blue'").count == 2
+        states.accept_update(PlainClient(target, old.namespace), "updating", "one more")
 
 
 async def test_schedule_passes_on_its_last_result_and_failure(old: PlainClient, new: PlainClient, migrate: Command) -> None:

@@ -8,6 +8,9 @@ use crate::state::transaction::Transaction;
 use crate::workflow::copy;
 use crate::{ApplyResult, Error, empty, schedule};
 
+/// The phases in which the target is not open yet. In `Fenced` the source is being stopped.
+const COPYING_PHASES: [Phase; 2] = [Phase::Copying, Phase::Fenced];
+
 /// Refuses work in a namespace that is held for a migration.
 ///
 /// # Errors
@@ -35,23 +38,14 @@ pub fn ensure_not_held(namespace: &NamespaceRecord) -> Result<(), Error> {
 
 /// Handles `ImportCopy`: stores or removes the copy of a run, links a run to its schedule, or stores the copy of a schedule.
 pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyResult<Reply> {
-    // A migration copies in numbered passes. A late command of an earlier pass must not overwrite a newer copy, and only a
-    // run that the cutover has missed may be added to a namespace that has been opened to clients.
-    // It is not open yet in the phase `Copying`, nor in `Fenced`, in which the source is being stopped.
     let namespace = tx.namespace()?;
-    let phases = match &command.change {
-        Some(Change::MissedRun(_)) => [Phase::Open, Phase::Finishing],
-        _ => [Phase::Copying, Phase::Fenced],
-    };
-    let takes_copy = namespace.migration.as_ref().is_some_and(|migration| {
-        phases.contains(&migration.phase()) && command.pass >= migration.pass
-    });
-    if !takes_copy && !takes_schedule_back(&namespace, command) {
-        let text = format!(
-            "namespace {} takes no copies of pass {}: has another `mainstay migrate` taken over?",
-            namespace.name, command.pass
-        );
-        return Err(Error::FailedPrecondition(text).into());
+    if !takes_schedule_back(&namespace, command) {
+        // Only a run that the cutover has missed may be added to a namespace that has been opened to clients.
+        let phases = match &command.change {
+            Some(Change::MissedRun(_)) => [Phase::Open, Phase::Finishing],
+            _ => COPYING_PHASES,
+        };
+        ensure_pass(&namespace, phases, command.pass)?;
     }
 
     match &command.change {
@@ -86,9 +80,16 @@ fn takes_schedule_back(namespace: &NamespaceRecord, command: &ImportCopy) -> boo
 /// # Errors
 /// FAILED_PRECONDITION.
 pub fn ensure_takes_copies(namespace: &NamespaceRecord, pass: u64) -> Result<(), Error> {
-    let takes_copy = namespace.migration.as_ref().is_some_and(|migration| {
-        matches!(migration.phase(), Phase::Copying | Phase::Fenced) && pass >= migration.pass
-    });
+    ensure_pass(namespace, COPYING_PHASES, pass)
+}
+
+/// Refuses a copy unless the migration is in one of `phases`. A migration copies in numbered passes, and a late command of an
+/// earlier pass must not overwrite a newer copy.
+fn ensure_pass(namespace: &NamespaceRecord, phases: [Phase; 2], pass: u64) -> Result<(), Error> {
+    let takes_copy = namespace
+        .migration
+        .as_ref()
+        .is_some_and(|migration| phases.contains(&migration.phase()) && pass >= migration.pass);
     if takes_copy {
         return Ok(());
     }

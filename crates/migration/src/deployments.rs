@@ -20,7 +20,7 @@ use crate::run_checks::Obstacle;
 use crate::runs::Run;
 use crate::server::{Server, call, found, request, unless};
 use crate::target_limits::{FINISH_UPGRADE, RAISE_SETTING};
-use crate::{Migration, Result};
+use crate::{Migration, Phase, Result};
 
 /// The kind of this module's findings.
 const KIND: &str = "worker deployment";
@@ -96,11 +96,16 @@ impl Migration {
     }
 
     /// Copies the deployment of an open run if this pass has not, since the source's list may lag. Returns an obstacle if
-    /// the source does not describe its deployments.
+    /// the run would arrive without it.
     pub(crate) async fn copy_deployment_of(&self, run: &Run) -> Result<Option<Obstacle>> {
         let name = &run.info.worker_deployment_name;
         if name.is_empty() || run.info.versioning_info.is_none() {
             return Ok(None);
+        }
+
+        let is_target_open = matches!(self.phase(), Phase::Open | Phase::Finishing);
+        if is_target_open && !self.options.is_dry_run {
+            return self.check_deployment_has_moved(name).await;
         }
 
         let mut copied = self.deployments.lock().await;
@@ -110,6 +115,24 @@ impl Migration {
             )))),
             result => result.map(|()| None),
         }
+    }
+
+    /// For a run that the cutover has missed. An open target takes no copies of deployments, since its operator may have
+    /// changed them.
+    async fn check_deployment_has_moved(&self, name: &str) -> Result<Option<Obstacle>> {
+        let at_target = unless(self.target.deployment(name).await, &TURNED_OFF)?.flatten();
+        if at_target.is_some() {
+            return Ok(None);
+        }
+
+        let at_source = unless(self.source.deployment(name).await, &TURNED_OFF)?;
+        let is_deleted_at_source = matches!(at_source, Some(None));
+        if is_deleted_at_source {
+            return Ok(None);
+        }
+        Ok(Some(Obstacle::Lasting(format!(
+            "the target lacks its worker deployment {name:?} until the workers of its version have polled there"
+        ))))
     }
 
     /// Copies a deployment and adds it to `copied`, unless it is there. What keeps it from moving becomes a blocker.
