@@ -22,6 +22,7 @@ import grpc
 import pytest
 from plain_client import PlainClient
 from support import Server, free_port, succeeds, until
+from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest, OperatorServiceStub
 
 VARIABLE = "MAINSTAY_TEMPORAL_SERVERS"
 SERVICES = ("frontend", "history", "matching", "worker")
@@ -74,6 +75,14 @@ def register(server: Server, namespace: str, **fields: object) -> PlainClient:
 
     until(history_service_error, lambda text: "workflow" in text.lower())
     return client
+
+
+def add_keyword(client: PlainClient, server: Server, name: str) -> None:
+    """Creates a search attribute, and waits until Temporal's cache has it."""
+    with grpc.insecure_channel(server.address) as channel:
+        request = AddSearchAttributesRequest(namespace=client.namespace, search_attributes={name: "INDEXED_VALUE_TYPE_KEYWORD"})
+        OperatorServiceStub(channel).AddSearchAttributes(request, timeout=60)
+    until(lambda: client.call("CountWorkflowExecutions", query=f"{name} = 'a'"), succeeds, ignoring=grpc.RpcError)
 
 
 class Temporal(Server):
