@@ -163,6 +163,6 @@ async def test_from_an_old_server_and_back_to_the_newest(first: str, nodes: Node
         await trip.start_at(temporal)
         await trip.move_in(temporal, finishes=True)
     await trip.work()
-    with self_built("1.33", tmp_path, can_import=True) as temporal:
+    with self_built("1.32", tmp_path, can_import=True) as temporal:
         await trip.move_back(temporal)
         await trip.end_at(temporal)
