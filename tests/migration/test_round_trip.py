@@ -54,7 +54,7 @@ class Trip:
         with Relay(temporal) as relay:
             migrate = Command(relay.address, self._mainstay.address, "-n", self._namespace)
             await kill_command(relay, migrate, ["--prepare"], "GetWorkflowExecutionHistory", after=self._runs // 2)
-            await kill_command(relay, migrate, CUTOVER, "PatchSchedule")
+            await kill_command(relay, migrate, CUTOVER, "PatchSchedule", when=about("every"))
             report = await self._restart_node(relay, migrate, CUTOVER, "DescribeWorkflowExecution")
 
             if finishes:
@@ -128,8 +128,9 @@ async def kill_command(relay: Relay, migrate: Command, flags: Sequence[str], met
         await migrate(*flags, code=-signal.SIGKILL)
 
 
+@long
 async def test_back_to_the_unfinished_source_replaces_its_runs(importer: Server, nodes: Nodes) -> None:
-    trip = Trip(nodes, 8)
+    trip = Trip(nodes, FEW_RUNS)
     await trip.start_at(importer)
     await trip.move_in(importer, finishes=False)
     await trip.work()

@@ -196,11 +196,12 @@ class Relay(grpc.GenericRpcHandler):
         return self.intercept(methods, edit, **scope)
 
     def then(self, methods: str, action: Callable[[], object], **scope: object) -> Rule:
-        """Runs `action`, such as a kill, after the server has answered and before the caller knows it."""
+        """Runs `action`, such as a kill, after the server has answered or refused, and before the caller knows it."""
         def act(call: Call, forward: Forward) -> bytes:
-            response = forward(call)
-            action()
-            return response
+            try:
+                return forward(call)
+            finally:
+                action()
 
         return self.intercept(methods, act, **scope)
 
