@@ -52,7 +52,7 @@ impl Migration {
         };
         let limited_seconds =
             self.fence_seconds(queues).await + versions as f64 / VERSION_READS_PER_SECOND;
-        let waits = self.expected_list_wait() + TASK_TIMEOUT.get();
+        let waits = self.expected_list_wait().await? + TASK_TIMEOUT.get();
         let seconds = calls as f64 * per_call + limited_seconds + waits.as_secs_f64();
         lock(&self.report).estimated_pause_seconds = Some(seconds);
 

@@ -1,4 +1,5 @@
 //! Measures how late the source's lists are, without changing it: by watching the runs that others start and close.
+//! A step that may change it uses `list_lag` instead, which also works while the source is idle.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use mainstay_api::time::{time, time_ns};
 use mainstay_base::Knob;
 use mainstay_base::sync::lock;
 
+use crate::list_lag::ASSUMED_LAG;
 use crate::passes::{LIST_LAG, RUNNING};
 use crate::server::call;
 use crate::{Migration, Result};
@@ -47,10 +49,13 @@ impl NewestRows {
 
 impl Migration {
     /// How long the final pass will wait for the lists. It has a margin, since the lag differs from run to run.
-    pub(crate) fn expected_list_wait(&self) -> Duration {
-        let measured = lock(&self.report).list_lag_seconds.unwrap_or_default();
-        let lag = Duration::from_secs_f64(measured);
-        LIST_LAG.get().max(lag + lag / 4)
+    pub(crate) async fn expected_list_wait(&self) -> Result<Duration> {
+        if self.probe_start().await?.is_some() {
+            return Ok(ASSUMED_LAG.get());
+        }
+
+        let lag = lock(&self.list_lag).unwrap_or_default();
+        Ok(LIST_LAG.get().max(lag + lag / 4))
     }
 
     /// Reports the lag of the runs that appear in the lists within two seconds, if any does. A difference between the
@@ -109,7 +114,7 @@ impl Migration {
     }
 
     fn note_list_lag(&self, lag: Duration) {
-        lock(&self.report).list_lag_seconds = Some(lag.as_secs_f64());
+        *lock(&self.list_lag) = Some(lag);
         if lag > LIST_LAG.get() {
             self.warn(
                 "namespace",

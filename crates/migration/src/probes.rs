@@ -14,6 +14,7 @@ use mainstay_api::temporal::workflowservice::v1::update_task_queue_config_reques
 use mainstay_api::time::time;
 use tonic::Code;
 
+use crate::list_lag::{ASSUMED_LAG, MARKER};
 use crate::methods::Method;
 use crate::passes::RUNNING;
 use crate::runs::execution;
@@ -137,16 +138,32 @@ impl Migration {
         );
         self.require(terminate, "--finish").await?;
 
-        // A start without a workflow id is invalid.
-        let start = call!(source, api::StartWorkflowExecutionRequest {}).await;
-        if let Some(refusal) = judge(start)? {
+        if let Some(refusal) = self.probe_start().await? {
+            let consequence = format!(
+                "the cutover cannot measure how late the lists are, and waits {} s for them",
+                ASSUMED_LAG.get().as_secs()
+            );
+            let remedy = "allow it, or see that the lists are not later than that";
+            self.warn_of(&refusal, &consequence, remedy);
+        }
+
+        let delete = call!(source, api::DeleteWorkflowExecutionRequest {}).await;
+        if let Some(refusal) = judge(delete)? {
+            let consequence =
+                format!("a few closed workflows of the type {MARKER} will stay there");
             self.warn_of(
                 &refusal,
-                "the cutover cannot measure how late the lists are",
-                "allow it, or wait between stopping the clients and typing yes until the lists show their last runs",
+                &consequence,
+                "none is needed: the retention removes them",
             );
         }
         Ok(())
+    }
+
+    /// Why the source would not start the workflow with which the lag of its lists is measured.
+    pub(crate) async fn probe_start(&self) -> Result<Option<Refusal>> {
+        // A start without a workflow id is invalid.
+        judge(call!(self.source, api::StartWorkflowExecutionRequest {}).await)
     }
 
     async fn probe_settings(&self) -> Result<()> {
