@@ -31,7 +31,7 @@ const POLL_INTERVAL: Knob<Duration> = Knob::near(
     Duration::from_millis(400),
 );
 /// How late the lists are taken to be if that was never measured.
-const ASSUMED_LAG: Knob<Duration> =
+pub(crate) const ASSUMED_LAG: Knob<Duration> =
     Knob::near("migration: assumed lag of lists", Duration::from_secs(30));
 
 /// What a marker has shown.

@@ -288,7 +288,11 @@ impl Migration {
                     self.host.sleep(READ_AGAIN_AFTER.get()).await;
                 }
                 Some(Obstacle::Busy(problem)) => return Ok(Err(stuck(id, problem, STUCK_REMEDY))),
-                Some(Obstacle::Lasting(problem) | Obstacle::AboveLimit(problem)) => {
+                Some(
+                    Obstacle::Lasting(problem)
+                    | Obstacle::AboveLimit(problem)
+                    | Obstacle::Inherited(problem),
+                ) => {
                     return Ok(Err(stuck(id, &problem, STUCK_REMEDY)));
                 }
             }

@@ -35,6 +35,8 @@ pub(crate) enum Obstacle {
     Lasting(String),
     /// It is above a limit that the target's operator can raise. The text names the setting.
     AboveLimit(String),
+    /// As `Lasting`, for a problem that continuing as new does not end.
+    Inherited(String),
 }
 
 /// Finds in a run's description a reason why it cannot be copied, and which the operator must resolve. `namespace_id`
@@ -66,30 +68,30 @@ pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> 
         .iter()
         .any(|callback| is_undelivered(callback.state()));
 
-    let problem = if has_undelivered_callback {
-        "it has a callback that is not delivered yet".into()
+    let obstacle = if has_undelivered_callback {
+        Obstacle::Inherited("it has a callback that is not delivered yet".into())
     } else if !run.is_open() {
         return None;
+    } else if info.parent_execution.is_some() && info.parent_namespace_id != namespace_id {
+        Obstacle::Inherited("its parent is in another namespace".into())
+    } else if uses_build_ids && info.versioning_info.is_none() {
+        Obstacle::Inherited("it uses the legacy versioning by build ids".into())
+    } else if uses_deployment_series {
+        Obstacle::Inherited("it uses the legacy versioning by deployment series".into())
     } else if let Some(operation) = description.pending_nexus_operations.first() {
-        format!(
+        Obstacle::Lasting(format!(
             "it waits for Nexus operation {:?} of endpoint {:?}",
             operation.operation, operation.endpoint
-        )
+        ))
     } else if info.history_size_bytes > IMPORT_SIZE_MAX as i64 {
-        format!(
+        Obstacle::Lasting(format!(
             "its history must have at most {IMPORT_SIZE_MAX} bytes, and has {}",
             info.history_size_bytes
-        )
-    } else if info.parent_execution.is_some() && info.parent_namespace_id != namespace_id {
-        "its parent is in another namespace".into()
-    } else if uses_build_ids && info.versioning_info.is_none() {
-        "it uses the legacy versioning by build ids".into()
-    } else if uses_deployment_series {
-        "it uses the legacy versioning by deployment series".into()
+        ))
     } else {
         return None;
     };
-    Some(Obstacle::Lasting(problem))
+    Some(obstacle)
 }
 
 /// A run is busy while a worker has its workflow task: signals that arrive meanwhile are acknowledged,

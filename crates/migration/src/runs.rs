@@ -286,6 +286,10 @@ impl Migration {
                     let remedy = format!("{RAISE_SETTING}; or {SKIP_OR_END}");
                     self.block("workflow", &run.workflow_id, &problem, &remedy);
                 }
+                Outcome::Stopped(Obstacle::Inherited(problem)) => {
+                    let remedy = "wait until the workflow has ended and its callbacks are delivered, or leave it behind with --skip";
+                    self.block("workflow", &run.workflow_id, &problem, remedy);
+                }
                 Outcome::Stopped(Obstacle::Lasting(problem)) => {
                     self.block("workflow", &run.workflow_id, &problem, SKIP_OR_END)
                 }

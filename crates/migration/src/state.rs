@@ -224,8 +224,10 @@ impl Migration {
             Phase::Unspecified => "none".into(),
             phase => format!("{phase:?}").to_lowercase(),
         };
+        let list_lag = *lock(&self.list_lag);
         Report {
             phase,
+            list_lag_seconds: list_lag.map(|lag| lag.as_secs_f64()),
             ..lock(&self.report).clone()
         }
     }
