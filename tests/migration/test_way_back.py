@@ -125,7 +125,8 @@ async def test_no_scheduled_action_is_missed_or_taken_twice(ends: Ends) -> None:
 
     # The command fails between opening the target and starting its schedules.
     with ends.relay.deny("ImportWorkflowExecution", when=about("temporal-sys-scheduler:all")):
-        assert (await ends.back(*CUTOVER, code=1)).report["phase"] == "open"
+        outcome = await ends.back(*CUTOVER, code=1)
+    assert outcome.report["phase"] == "open", outcome
     await ends.back(*CUTOVER)
     before = actions(old, "all")
     until(lambda: len(actions(new, "all")) >= len(before) + 3)
@@ -299,14 +300,14 @@ async def test_a_pinned_run_stays_on_its_version(ends: Ends) -> None:
     assert poll(new, "pinned", **worker("one")).task_token
 
 
-async def test_a_paused_run_moves_only_to_a_version_that_knows_pauses(ends: Ends) -> None:
+async def test_a_paused_run_blocks_and_moves_once_it_is_unpaused(ends: Ends) -> None:
     start(ends.mainstay, "paused")
     ends.mainstay.call("PauseWorkflowExecution", workflow_id="paused", reason="why")
+    assert "unpause it" in (await ends.back("--dry-run", code=1)).findings("blockers")["paused"]
+    ends.mainstay.call("UnpauseWorkflowExecution", workflow_id="paused")
     if ends.version == "1.28":
         assert "needs Temporal 1.30" in (await ends.back("--dry-run", code=1)).findings("blockers")["paused"]
         return
 
     await ends.back(*CUTOVER)
-    assert describe(ends.temporal, "paused").workflow_extended_info.pause_info.reason == "why"
-    ends.temporal.call("UnpauseWorkflowExecution", workflow_id="paused")
-    assert poll(ends.temporal, "paused").task_token
+    decide(ends.temporal, "paused", complete_workflow_execution={})

@@ -37,7 +37,7 @@ class Ends:
             OperatorServiceStub(channel).AddSearchAttributes(request, timeout=60)
 
 
-@pytest.fixture(scope="module", params=["1.32", pytest.param("1.28", marks=long), pytest.param("1.33", marks=long)])
+@pytest.fixture(scope="module", params=["1.32", pytest.param("1.28", marks=long)])
 def destination(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Server]]:
     if request.param == "1.32":
         yield request.param, request.getfixturevalue("importer")

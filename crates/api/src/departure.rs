@@ -23,6 +23,14 @@ impl NamespaceRecord {
 }
 
 impl MigrationRecord {
+    /// Whether it has a field that only the way back sets.
+    #[must_use]
+    pub fn knows_departures(&self) -> bool {
+        let has_flag =
+            self.has_deleted || self.is_importing || self.has_started_schedules || self.is_aborting;
+        self.departure.is_some() || !self.target_namespace_id.is_empty() || has_flag
+    }
+
     /// Why the way in must take no further step, if the namespace's way back rules that out. Its `--finish` would terminate
     /// the copies, and its `--abort` would put a server in charge whose runs are gone. The text follows the namespace's name.
     #[must_use]

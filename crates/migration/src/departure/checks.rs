@@ -6,6 +6,7 @@ use mainstay_api::temporal::activity::v1::ActivityOptions;
 use mainstay_api::temporal::common::v1::RetryPolicy;
 use mainstay_api::temporal::enums::v1::{
     CallbackState, EventType, PendingActivityState, PendingWorkflowTaskState,
+    WorkflowExecutionStatus,
 };
 use mainstay_api::temporal::history::v1::{
     ActivityTaskScheduledEventAttributes, HistoryEvent, history_event::Attributes as A,
@@ -170,6 +171,13 @@ impl Departure {
             return None;
         }
 
+        // Temporal creates no run that is paused.
+        if info.status() == WorkflowExecutionStatus::Paused {
+            return Some((
+                "it is paused, and the target cannot import that".into(),
+                "unpause it",
+            ));
+        }
         if let Some(operation) = description.pending_nexus_operations.first() {
             let problem = format!(
                 "it waits for Nexus operation {:?} of endpoint {:?}",

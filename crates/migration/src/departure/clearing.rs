@@ -392,7 +392,7 @@ impl Departure {
         Ok(false)
     }
 
-    /// Asks the target to delete a run. Asking twice does no harm.
+    /// Asks the target to delete a run. Asking twice does no harm: an import voids the tasks of an earlier run with its ids.
     async fn delete_run(&self, run: &Run) -> Result<()> {
         let workflow_execution = Some(run.id.clone());
         let request = call!(

@@ -21,8 +21,9 @@ use crate::temporal_admin::{ImportWorkflowExecutionRequest, VersionHistory, Vers
 use crate::{Error, Result};
 
 /// Temporal's hosts cache namespaces and search attributes, and refuse what is new to them for up to this long.
-const CACHE_LAG: Knob<Duration> = Knob::near("departure: lag of caches", Duration::from_secs(25));
-const TRY_AGAIN_AFTER: Knob<Duration> =
+pub(super) const CACHE_LAG: Knob<Duration> =
+    Knob::near("departure: lag of caches", Duration::from_secs(25));
+pub(super) const TRY_AGAIN_AFTER: Knob<Duration> =
     Knob::near("departure: import again after", Duration::from_secs(1));
 /// The task id of a run that is not its workflow's current one. It is below all that Temporal gives out.
 const NOT_CURRENT: i64 = 1;

@@ -46,6 +46,9 @@ impl Departure {
         if self.target.namespace_id.is_empty() && !self.is_dry_run() {
             self.target.namespace_id = self.register_target().await?;
         }
+        if !self.target.namespace_id.is_empty() {
+            self.await_target_namespace().await?;
+        }
 
         self.migration
             .update(&|record| self.start_pass(record))

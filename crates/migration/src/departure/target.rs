@@ -1,10 +1,13 @@
 //! Whether the target can take a namespace at all: its version, its static settings, and the state of its namespace.
 
+use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::enums::v1::{EventType, NamespaceState};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use tonic::Code;
 
 use super::Departure;
+use super::runs::{CACHE_LAG, TRY_AGAIN_AFTER};
+use crate::runs::execution;
 use crate::server::{call, unless};
 use crate::temporal_admin::DescribeClusterRequest;
 use crate::{Error, Result};
@@ -150,6 +153,21 @@ impl Departure {
 
         let described = call!(self.migration.target, api::DescribeNamespaceRequest {}).await?;
         Ok(described.namespace_info.unwrap_or_default().id)
+    }
+
+    /// Waits until the target's services know its namespace. For a while they remember that it did not exist.
+    pub(super) async fn await_target_namespace(&self) -> Result<()> {
+        let host = &self.migration.host;
+        let deadline = host.uptime() + CACHE_LAG.get();
+        let nobody = execution(IDENTITY, "");
+        loop {
+            match self.migration.target.describe(&nobody).await {
+                Err(error) if error.is_namespace_not_found() && host.uptime() < deadline => {
+                    host.sleep(TRY_AGAIN_AFTER.get()).await;
+                }
+                described => return described.map(drop),
+            }
+        }
     }
 
     /// Fails unless the flags name the namespace into which the open runs were imported.
