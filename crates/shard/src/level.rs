@@ -246,7 +246,8 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
                 && put
                     .namespace
                     .as_ref()
-                    .is_some_and(|namespace| namespace.departure().is_some()) =>
+                    .and_then(|namespace| namespace.migration.as_ref())
+                    .is_some_and(|migration| migration.knows_departures()) =>
         {
             lagging()
         }
