@@ -2,7 +2,7 @@
 //!
 //! A switch closes only the API. What was created before goes on as a hidden workflow, so those are looked for.
 
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use tonic::Code;
 
@@ -13,6 +13,9 @@ use crate::{Error, Migration, Result};
 /// Temporal answers as if a right were missing, and only this text differs. "List is disabled on this namespace" does not
 /// match, and must not: that setting hides what is there.
 const SWITCHED_OFF: &str = "are disabled on this namespace";
+
+/// The schedules of Temporal's new scheduler are listed under the id of its component.
+const NEW_SCHEDULER_DIVISION: &str = "403648407";
 
 /// Whether a call has failed because the server's settings turn its feature off.
 pub(crate) fn is_switched_off(error: &Error) -> bool {
@@ -36,7 +39,9 @@ impl Migration {
 
     /// Reports each schedule as a blocker. It still starts workflows, and can be neither read nor paused.
     pub(crate) async fn report_hidden_schedules(&self) -> Result<()> {
-        let mut ids = self.hidden("TemporalScheduler", "temporal-sys-scheduler:");
+        let mut ids = self
+            .hidden("TemporalScheduler", "temporal-sys-scheduler:")
+            .chain(self.hidden(NEW_SCHEDULER_DIVISION, ""));
         while let Some(id) = ids.try_next().await? {
             self.block(
                 "schedule",
