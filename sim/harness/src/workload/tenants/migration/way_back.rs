@@ -16,11 +16,11 @@ use mainstay_migration::Findings;
 use mainstay_sim_runtime::draw;
 
 use super::checks::{self, RUNNING, SCHEDULED, check, names};
-use super::work::{self, ACTIONS, SIGNALLED, pause, signal, start};
+use super::work::{self, ACTIONS, SIGNALLED, current, pause, signal, start};
 use super::workers::{Ledger, Workers};
 use crate::client::depart::WayBackCommand;
 use crate::client::migrate::{Step, TARGET};
-use crate::client::namespace::{Namespace, named_queue, sorted_ids, succeed};
+use crate::client::namespace::{Namespace, named_queue, sorted_ids};
 use crate::client::temporal::Temporal;
 
 /// An open workflow of the target that has nothing to do with the source.
@@ -95,12 +95,8 @@ impl WayBack {
             started: Vec::new(),
         };
 
-        let bystander = start_unserved(target, BYSTANDER).await;
+        start_unserved(target, BYSTANDER).await;
         select(Box::pin(story.play()), pin!(temporal.run_schedules())).await;
-
-        // It is refused if the run has closed or is gone.
-        let request = target.signal_request(&bystander, "still open");
-        succeed!(target, stub.signal_workflow_execution, request);
     }
 }
 
@@ -280,6 +276,9 @@ impl Story<'_> {
 
     /// All work ends in this namespace, which takes so many of the schedule's actions.
     async fn check_end(&self, namespace: &Namespace, actions: usize) {
+        // The signal is refused if the command has ended or deleted the bystander.
+        signal(self.target, BYSTANDER, "still open").await;
+        self.target.terminate(&current(BYSTANDER)).await;
         signal(namespace, SIGNALLED, "late").await;
 
         let mut expected_ids: Vec<&str> = Vec::new();
