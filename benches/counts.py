@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from load import measure
+from load import LOADS, measure
 from servers import Subject, mainstay, process_stats
 
 COMPLETED = "workflow_success"
@@ -29,8 +29,9 @@ METRICS = {
 }
 SYSTEM_CALLS = "system calls"
 SWITCHES = "context switches"
+WRITTEN = "bytes written to files, in whole pages"
 ON_DISK = "bytes on disk when closed, on each replica"
-ROWS = [*METRICS, SYSTEM_CALLS, SWITCHES, ON_DISK]
+ROWS = [*METRICS, SYSTEM_CALLS, SWITCHES, WRITTEN, ON_DISK]
 EVENT = "raw_syscalls:sys_enter"
 
 Counts = dict[str, float]
@@ -56,6 +57,12 @@ def switches(pids: list[int]) -> Counter[Path]:
     return found
 
 
+def written_bytes(pids: list[int]) -> int:
+    """By the kernel's count, which has the log, flushes and compactions. A page counts again when it is changed after a sync."""
+    accounts = (Path(f"/proc/{pid}/io") for pid in pids)
+    return sum(int(number) for io in accounts if io.exists() for number in re.findall(r"^write_bytes: (\d+)", io.read_text(), re.M))
+
+
 @contextmanager
 def system_calls(pids: list[int], totals: Counts) -> Iterator[None]:
     """Counts nothing without `perf`, or where this user may not use the kernel's tracepoints."""
@@ -73,26 +80,32 @@ def system_calls(pids: list[int], totals: Counts) -> Iterator[None]:
 
 
 @contextmanager
-def counting(subject: Subject, counts: Counts) -> Iterator[None]:
-    """Adds to `counts` what the nodes do in the block, for each workflow that they complete in it."""
-    pids = list(process_stats([process.pid for process in subject.processes]))
+def counting(subject: Subject, counts: Counts, runs: int) -> Iterator[None]:
+    """Adds to `counts` what the nodes do in the block, for each workflow that they complete in it. One workflow has so many `runs`."""
+    pids = list(process_stats(subject.pids))
     totals: Counts = {}
-    before, switched = scrape(subject), switches(pids)
+    before = scrape(subject)
+    switched = switches(pids)
+    written = written_bytes(pids)
+
     with system_calls(pids, totals):
         yield
         totals[SWITCHES] = (switches(pids) - switched).total()
+        totals[WRITTEN] = written_bytes(pids) - written
         after = scrape(subject)
+
     totals |= {row: after[name] - before.get(name, 0.0) for row, name in METRICS.items() if name in after}
     if completed := after.get(COMPLETED, 0.0) - before.get(COMPLETED, 0.0):
-        counts |= {row: total / completed for row, total in totals.items()}
+        counts |= {row: total * runs / completed for row, total in totals.items()}
 
 
 def count(binary: Path, nodes: int, data: Path, load: Path, clients: int, seconds: int, kind: str = "steps") -> Counts:
-    """Runs the load on a new server. What this binary or this machine cannot count is left out."""
+    """Runs the load on a new server, without workflows that sleep. What this binary or this machine cannot count is left out."""
     counts: Counts = {}
+    runs = LOADS[kind].runs
     with mainstay(binary, nodes, data, with_metrics=True) as subject:
-        measure(subject, load, clients, seconds, observer=counting(subject, counts), kind=kind)
-        completed = scrape(subject)[COMPLETED]
+        measure(subject, load, clients, seconds, observer=counting(subject, counts, runs), kind=kind)
+        completed = scrape(subject)[COMPLETED] / runs
     # A node that stops writes its rows to tables.
     counts[ON_DISK] = sum(table.stat().st_size for table in data.glob("mainstay/**/state/*.sst")) / nodes / completed
     return counts

@@ -10,17 +10,14 @@ import argparse
 import json
 import math
 import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import NamedTuple
 
-sys.path.insert(0, str(Path(__file__).resolve().parent / "compare"))
-
-from compare import install, restate, temporal
 from load import machine, measure
+from peers import install, restate, temporal
 from servers import Subject, mainstay
 
 RATES = [10, 25, 50, 100, 200, 300, 400, 500, 600, 800, 1200, 1600, 2400, 3200]

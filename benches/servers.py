@@ -31,8 +31,14 @@ class Subject:
     addresses: list[str]
     processes: list[subprocess.Popen[bytes]]
     credentials: tuple[str | Path, ...] = ()
-    """How the load program proves who it is."""
+    """How the load program proves who it is, and where it may work."""
     metrics_ports: tuple[int, ...] = ()
+    foreign_pids: tuple[int, ...] = ()
+    """The processes of a server that was not started here, and that outlives the measurement."""
+
+    @property
+    def pids(self) -> list[int]:
+        return [*(process.pid for process in self.processes), *self.foreign_pids]
 
 
 def process_stats(roots: list[int]) -> dict[int, list[str]]:

@@ -14,11 +14,14 @@ from load import await_beginning, build, measure, started
 from servers import Subject, mainstay, say, secured
 
 SECONDS = 6
-# Workflows as the Go SDK's load does not make them.
+# The loads of the Go SDK that run here.
+ORDERS = "training"
+CLAIMS = "training-claims"
+# Workflows as the Go SDK's load does not make them. None has three activities, as the measured ones do.
 OTHER_WORKFLOWS = [
-    ["--count", "200", "--payload", "20000", "--no-sticky"],
+    ["--count", "200", "--activities", "2", "--payload", "20000", "--no-sticky"],
     ["--count", "12", "--activities", "40", "--clients", "4"],
-    ["--count", "200", "--types", "8", "--search-attributes", "3", "--open", "2000", "--open-delay", "2", "--lists"],
+    ["--count", "200", "--activities", "4", "--types", "8", "--search-attributes", "3", "--open", "2000", "--open-delay", "2", "--lists"],
 ]
 
 
@@ -30,13 +33,14 @@ def scratch() -> Iterator[Path]:
 
 def work(server: Path, subject: Subject, load: Path) -> None:
     for clients in (2, 48):
-        measure(subject, load, clients, SECONDS, warmup_s=0, kind="training")
+        measure(subject, load, clients, SECONDS, warmup_s=0, kind=ORDERS)
+    measure(subject, load, 16, SECONDS, warmup_s=0, kind=CLAIMS)
     for flags in OTHER_WORKFLOWS:
         say(server, "bench", "--address", subject.addresses[0], "--warmup", "0", *flags)
 
 
 def flood(subject: Subject, load: Path) -> None:
-    command: list[str | Path] = [load, "-addresses", subject.addresses[0], "-workflow", "training", "-warmup", "0s", "-duration", f"{2 * SECONDS}s"]
+    command: list[str | Path] = [load, "-addresses", subject.addresses[0], "-workflow", ORDERS, "-warmup", "0s", "-duration", f"{2 * SECONDS}s"]
     with started([*command, "-clients", "0"]), started([*command, "-flood", "2000"]) as printed:
         await_beginning(printed)
         printed.readline()
@@ -54,7 +58,7 @@ def main() -> None:
     with scratch() as data, mainstay(server, 3, data) as subject:
         work(server, subject, load)
     with scratch() as data, secured(server, data, with_keys=True) as subject:
-        measure(subject, load, 16, SECONDS, warmup_s=0, kind="training")
+        measure(subject, load, 16, SECONDS, warmup_s=0, kind=ORDERS)
 
 
 if __name__ == "__main__":

@@ -17,9 +17,9 @@ async def nothing() -> None:
 @workflow.defn
 class Steps:
     @workflow.run
-    async def run(self, activities: int) -> None:
-        for _ in range(activities):
-            await workflow.execute_activity(nothing, start_to_close_timeout=timedelta(minutes=1))
+    async def run(self, activities: int) -> int:
+        results = [await workflow.execute_activity(nothing, start_to_close_timeout=timedelta(minutes=1)) for _ in range(activities)]
+        return len(results)
 
 
 async def main(addresses: list[str]) -> None:
