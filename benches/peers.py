@@ -68,7 +68,7 @@ def restate(nodes: int, data: Path) -> Iterator[Subject]:
     with ExitStack() as stack:
         service = free_port()
         shutil.copy(SOURCE / "service.mjs", CACHE)
-        stack.enter_context(running(["node", CACHE / "service.mjs"], log, {"PORT": str(service)}))
+        stack.enter_context(running(["node", CACHE / "service.mjs"], log, {"PORT": str(service), "RESTATE_LOGGING": "WARN"}))
         until("Restate's worker", lambda: listens(service), log)
         processes = []
         for node, (fabric, ingress, admin) in enumerate(zip(fabrics, ingresses, admins, strict=True)):
