@@ -206,6 +206,9 @@ pub const ARCHIVAL: u32 = 4;
 /// A message below its low-water mark is answered as such, and not as done. A sender that still holds it sends it under a new id.
 pub const BELOW_MARK_OUTCOME: u32 = 5;
 
+/// The entry that fires timers starts the workflow tasks of all its runs for reserved polls.
+pub const TIMERS_START_TASKS: u32 = 5;
+
 /// A cluster can hold a lease on its archive, which nodes pass on to each other.
 pub const ARCHIVE_LEASE: u32 = 5;
 
