@@ -165,7 +165,7 @@ pub fn apply<'a>(
     let result = dispatch(&mut tx, command).and_then(|mut reply| {
         early_limits::end_oversized(&mut tx)?;
         time_skipping::skip_idle(&mut tx)?;
-        reply.started_tasks = reserved_polls::start(&mut tx, &command.reserved_polls)?;
+        reserved_polls::start(&mut tx, &command.reserved_polls, &mut reply.started_tasks)?;
         Ok(reply)
     });
 
@@ -199,7 +199,7 @@ pub fn apply<'a>(
 }
 
 /// Checks that a command may run at the entry's feature level, and calls its handler.
-fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Reply> {
+fn dispatch<'a>(tx: &mut Transaction<'a>, command: &'a log::Command) -> ApplyResult<Reply> {
     let Some(op) = &command.op else {
         // The command is from a newer release, so its operation did not decode.
         return Err(newer().into());
@@ -250,7 +250,7 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Rep
         Op::UpdateTaskQueueConfig(body) => task_queue_config::update(tx, body),
         Op::PauseWorkflow(body) => pause::pause(tx, body),
         Op::UnpauseWorkflow(body) => pause::unpause(tx, body),
-        Op::FireTimers(body) => due_timers::fire(tx, body),
+        Op::FireTimers(body) => due_timers::fire(tx, body, &command.reserved_polls),
         Op::TimeOutSpeculativeTask(body) => speculative::time_out(tx, body),
         Op::ForgetRun(body) => close_attempt::forget_run(tx, body),
         Op::EndNexusAttempt(body) => outbound::end_attempt(tx, body),
