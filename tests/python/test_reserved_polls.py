@@ -1,4 +1,4 @@
-"""What an activity costs on a single node whose workers send a rate with their polls, as those of Go's SDK always do."""
+"""What an activity and a timer cost on a single node whose workers send a rate with their polls, as those of Go's SDK always do."""
 
 import re
 import urllib.request
@@ -8,10 +8,10 @@ from collections.abc import Iterator
 import grpc
 import pytest
 from support import Server, free_port, until
-from temporalio.api.command.v1 import Command, ScheduleActivityTaskCommandAttributes
+from temporalio.api.command.v1 import Command, ScheduleActivityTaskCommandAttributes, StartTimerCommandAttributes
 from temporalio.api.common.v1 import ActivityType, WorkflowType
-from temporalio.api.enums.v1 import CommandType, TaskQueueType
-from temporalio.api.taskqueue.v1 import TaskQueue
+from temporalio.api.enums.v1 import CommandType, EventType, TaskQueueKind, TaskQueueType
+from temporalio.api.taskqueue.v1 import StickyExecutionAttributes, TaskQueue
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 
@@ -72,3 +72,25 @@ def test_only_a_real_limit_rules_out_eager_activities(stub: WorkflowServiceStub,
     task, poll = workflow_task_and_waiting_poll(stub, rate)
     assert len(schedule(stub, task, eager=True).activity_tasks) == eager
     poll.cancel()
+
+
+@pytest.mark.parametrize("is_sticky", [True, False])
+def test_one_entry_fires_a_timer_and_starts_the_workflow_task(stub: WorkflowServiceStub, port: int, is_sticky: bool) -> None:
+    task, activity_poll = workflow_task_and_waiting_poll(stub, GO_DEFAULT)
+    activity_poll.cancel()
+    normal = task.workflow_execution.workflow_id
+    queue = TaskQueue(name=f"sticky-{normal}", kind=TaskQueueKind.TASK_QUEUE_KIND_STICKY, normal_name=normal) if is_sticky else TaskQueue(name=normal)
+    poll = stub.PollWorkflowTaskQueue.future(api.PollWorkflowTaskQueueRequest(namespace="default", task_queue=queue, identity="waiting"), timeout=WITHIN_S)
+    describe = api.DescribeTaskQueueRequest(namespace="default", task_queue=queue, task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW)
+    until(lambda: "waiting" in [poller.identity for poller in stub.DescribeTaskQueue(describe, timeout=WITHIN_S).pollers])
+
+    timer = StartTimerCommandAttributes(timer_id="t", start_to_fire_timeout={"nanos": 100_000_000})
+    completion = api.RespondWorkflowTaskCompletedRequest(
+        namespace="default", task_token=task.task_token, sticky_attributes=StickyExecutionAttributes(worker_task_queue=queue) if is_sticky else None,
+        commands=[Command(command_type=CommandType.COMMAND_TYPE_START_TIMER, start_timer_command_attributes=timer)])
+    before = entries(port)
+    stub.RespondWorkflowTaskCompleted(completion, timeout=WITHIN_S)
+
+    assert [event.event_type for event in poll.result().history.events[-3:]] == [
+        EventType.EVENT_TYPE_TIMER_FIRED, EventType.EVENT_TYPE_WORKFLOW_TASK_SCHEDULED, EventType.EVENT_TYPE_WORKFLOW_TASK_STARTED]
+    assert entries(port) - before == 2, "the completion, and the timer with the start of its task"

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use mainstay_api::log::{self, Reply};
+use mainstay_api::log::{self, Reply, ReservedPoll};
 use mainstay_api::record::{ActivityRecord, TimerRow, timer_row::Kind};
 use mainstay_base::{features, sometimes};
 
@@ -17,10 +17,25 @@ use crate::state::store::{EntityKey, Fault, Store, Table};
 use crate::state::transaction::{PACED_BYTES, Transaction, numbered};
 use crate::tasks::{activities, speculative, timers, workflow_task};
 use crate::workflow::{early_limits, lifecycle, time_skipping};
-use crate::{ApplyResult, Context, batch, empty, schedule, standalone_activity};
+use crate::{ApplyResult, Context, batch, empty, reserved_polls, schedule, standalone_activity};
 
 /// Handles `FireTimers`, whose rows may belong to many entities.
-pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> ApplyResult<Reply> {
+///
+/// A reserved poll does not name its namespace, so a command that has `polls` must have the rows of only one.
+pub(crate) fn fire<'a>(
+    tx: &mut Transaction<'a>,
+    command: &log::FireTimers,
+    polls: &'a [ReservedPoll],
+) -> ApplyResult<Reply> {
+    debug_assert!(
+        polls.is_empty()
+            || command
+                .rows
+                .windows(2)
+                .all(|pair| pair[0].namespace_id == pair[1].namespace_id),
+        "a worker could get a task of another namespace"
+    );
+
     let mut by_run: BTreeMap<(EntityKey, String), Vec<TimerRow>> = BTreeMap::new();
     for row in &command.rows {
         if row.due_ns <= tx.now() {
@@ -33,6 +48,8 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Apply
     // is the command with which a restored cluster resumes. It sets `missed_until_ns`, the time up to which schedules
     // skip their actions, and is proposed only once.
     let is_bounded = tx.has(features::PACED_WORK) && command.missed_until_ns == 0;
+    let starts_tasks = !polls.is_empty() && tx.has(features::TIMERS_START_TASKS);
+    let mut reply = empty();
 
     for ((entity, run_id), rows) in by_run {
         tx.switch(entity);
@@ -48,8 +65,20 @@ pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> Apply
         // These work on the transaction's current entity, so they cannot wait for the end of the command.
         early_limits::end_oversized(tx)?;
         time_skipping::skip_idle(tx)?;
+
+        // The start is followed by the same two steps as in an entry of its own.
+        if starts_tasks {
+            reserved_polls::start(tx, polls, &mut reply.started_tasks)?;
+            early_limits::end_oversized(tx)?;
+            time_skipping::skip_idle(tx)?;
+        }
     }
-    Ok(empty())
+
+    sometimes!(
+        !reply.started_tasks.is_empty(),
+        "timers: workflow task started in the entry that fired its timer"
+    );
+    Ok(reply)
 }
 
 fn entity_of(row: &TimerRow) -> EntityKey {

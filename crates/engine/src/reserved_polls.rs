@@ -19,20 +19,27 @@ use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task;
 use crate::{ApplyResult, Stop, activity_commands};
 
-/// Starts the tasks that this entry created, oldest first, each for a reserved poll of its queue. A task without such a poll is left alone.
+/// Starts the tasks that this entry created for the current entity, oldest first, each for a reserved poll of its queue, and adds them to
+/// `started`. A poll that has a task there already gets no other. A task without a poll is left alone.
 ///
 /// A reserved poll is a worker's waiting poll that the leader has set aside for this command, which saves the separate
 /// log entry that would start the task.
 pub(crate) fn start<'a>(
     tx: &mut Transaction<'a>,
     polls: &'a [ReservedPoll],
-) -> ApplyResult<Vec<StartedTask>> {
-    if polls.is_empty() {
-        return Ok(Vec::new());
+    started: &mut Vec<StartedTask>,
+) -> ApplyResult<()> {
+    let has_task = |poll: &ReservedPoll| {
+        started
+            .iter()
+            .any(|task| task.poll_request_id == poll.request_id)
+    };
+    let mut unused: Vec<&'a ReservedPoll> = polls.iter().filter(|poll| !has_task(poll)).collect();
+    if unused.is_empty() {
+        return Ok(());
     }
 
-    let mut unused: Vec<&'a ReservedPoll> = polls.iter().collect();
-    let mut started = Vec::new();
+    let caller = tx.principal;
     for row in tx.added_tasks() {
         let Some(index) = unused.iter().position(|poll| can_take(poll, &row)) else {
             continue;
@@ -57,12 +64,13 @@ pub(crate) fn start<'a>(
             Err(stop @ Stop::Broken(_)) => return Err(stop),
         }
     }
+    tx.principal = caller;
 
     debug_assert!(
         started.len() + unused.len() <= polls.len(),
         "a poll that is answered twice loses a task"
     );
-    Ok(started)
+    Ok(())
 }
 
 /// Whether a reserved poll can take a task. Only polls of unversioned workers are reserved, so none can take a versioned task.

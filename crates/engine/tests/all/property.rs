@@ -262,13 +262,18 @@ impl Talk {
         self.apply_to("wf", op);
     }
 
-    fn apply_to(&mut self, workflow_id: &str, op: Op) {
+    /// Names waiting polls in the next command, if this world does so.
+    fn reserve_polls(&mut self) {
         if self.reserves {
             self.machine.reserved_polls =
                 [(false, "tq"), (false, "sticky"), (true, "tq"), (true, "tq")]
                     .map(|poll| self.waiting(poll))
                     .to_vec();
         }
+    }
+
+    fn apply_to(&mut self, workflow_id: &str, op: Op) {
+        self.reserve_polls();
         let (reply, _) = self.machine.apply(workflow_id, op);
         match reply {
             Ok(reply) => self.remember(reply),
@@ -326,8 +331,9 @@ impl Talk {
             let Some((due, rows)) = self.machine.next_due(until) else {
                 break;
             };
+            self.reserve_polls();
             let (reply, _) = self.machine.fire(due, rows);
-            reply.expect("timers fire");
+            self.remember(reply.expect("timers fire"));
         }
         self.machine.now_ns = self.machine.now_ns.max(until);
     }

@@ -7,11 +7,12 @@ use mainstay_api::log::{
 };
 use mainstay_api::record::task_row;
 use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
-use mainstay_api::temporal::common::v1::{ActivityType, WorkflowType};
+use mainstay_api::temporal::common::v1::{ActivityType, Principal, WorkflowType};
 use mainstay_api::temporal::enums::v1::{CommandType, TaskQueueKind};
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::features;
 use mainstay_engine::{Change, Table};
 use prost::Message;
 
@@ -141,48 +142,67 @@ impl Worker {
         task: WorkflowTaskStarted,
         attributes: Attributes,
     ) -> Option<started_task::Task> {
-        let kind = match &attributes {
-            Attributes::ScheduleActivityTaskCommandAttributes(_) => {
-                CommandType::ScheduleActivityTask
-            }
-            _ => CommandType::CompleteWorkflowExecution,
-        };
-        let command = commands::Command {
-            command_type: kind as i32,
-            attributes: Some(attributes),
-            ..Default::default()
-        };
-        let request = api::RespondWorkflowTaskCompletedRequest {
-            identity: "worker".into(),
-            commands: vec![command],
-            sticky_attributes: Some(StickyExecutionAttributes {
-                worker_task_queue: queue("sticky"),
-                schedule_to_start_timeout: None,
-            }),
-            ..Default::default()
-        };
-        let complete = log::CompleteWorkflowTask {
-            token: task.token,
-            request: Some(request),
-            ..Default::default()
-        };
-        self.apply(Op::CompleteWorkflowTask(complete), true, "tq").1
+        self.apply(completion(task, attributes), true, "tq").1
     }
 
     fn history(&self) -> Vec<HistoryEvent> {
-        let entity = Machine::entity("wf");
-        let run = *self.machine.store.runs(&entity).first().unwrap();
-        let batches: Vec<(Vec<u8>, RawHistory)> =
-            self.machine.store.records(&entity, Table::History, run);
-        let events = batches.into_iter().flat_map(|(_, batch)| batch.events);
-        // The id of an event's transition differs, as it does in Temporal.
-        events
-            .map(|event| HistoryEvent {
-                task_id: 0,
-                ..HistoryEvent::decode(event).unwrap()
-            })
-            .collect()
+        history(&self.machine, "wf")
     }
+}
+
+fn history(machine: &Machine, workflow_id: &str) -> Vec<HistoryEvent> {
+    let entity = Machine::entity(workflow_id);
+    let run = *machine.store.runs(&entity).first().unwrap();
+    let batches: Vec<(Vec<u8>, RawHistory)> = machine.store.records(&entity, Table::History, run);
+    let events = batches.into_iter().flat_map(|(_, batch)| batch.events);
+    // The id of an event's transition differs, as it does in Temporal.
+    events
+        .map(|event| HistoryEvent {
+            task_id: 0,
+            ..HistoryEvent::decode(event).unwrap()
+        })
+        .collect()
+}
+
+fn start(workflow_id: &str) -> Op {
+    let request = api::StartWorkflowExecutionRequest {
+        workflow_id: workflow_id.into(),
+        workflow_type: Some(WorkflowType { name: "T".into() }),
+        task_queue: queue("tq"),
+        ..Default::default()
+    };
+    Op::StartWorkflow(log::StartWorkflow {
+        request: Some(request),
+    })
+}
+
+/// Completes a task with one command, for a worker with the queue "sticky".
+fn completion(task: WorkflowTaskStarted, attributes: Attributes) -> Op {
+    let kind = match &attributes {
+        Attributes::ScheduleActivityTaskCommandAttributes(_) => CommandType::ScheduleActivityTask,
+        Attributes::StartTimerCommandAttributes(_) => CommandType::StartTimer,
+        _ => CommandType::CompleteWorkflowExecution,
+    };
+    let command = commands::Command {
+        command_type: kind as i32,
+        attributes: Some(attributes),
+        ..Default::default()
+    };
+    let request = api::RespondWorkflowTaskCompletedRequest {
+        identity: "worker".into(),
+        commands: vec![command],
+        sticky_attributes: Some(StickyExecutionAttributes {
+            worker_task_queue: queue("sticky"),
+            schedule_to_start_timeout: None,
+        }),
+        ..Default::default()
+    };
+    let complete = log::CompleteWorkflowTask {
+        token: task.token,
+        request: Some(request),
+        ..Default::default()
+    };
+    Op::CompleteWorkflowTask(complete)
 }
 
 fn workflow(task: Option<started_task::Task>) -> WorkflowTaskStarted {
@@ -208,16 +228,7 @@ fn sequence(rides: bool) -> Worker {
     };
     // From here on all task ids are varints of one length, so that the sizes of the histories can be compared.
     worker.machine.log_index = 1 << 10;
-    let request = api::StartWorkflowExecutionRequest {
-        workflow_id: "wf".into(),
-        workflow_type: Some(WorkflowType { name: "T".into() }),
-        task_queue: queue("tq"),
-        ..Default::default()
-    };
-    let start = Op::StartWorkflow(log::StartWorkflow {
-        request: Some(request),
-    });
-    let mut task = workflow(worker.apply(start, false, "tq").1);
+    let mut task = workflow(worker.apply(start("wf"), false, "tq").1);
     for at in 0..ACTIVITIES {
         let schedule = commands::ScheduleActivityTaskCommandAttributes {
             activity_id: at.to_string(),
@@ -272,4 +283,130 @@ fn history_is_the_same_and_half_of_the_entries_are_spared() {
         together.machine.store.timers.len(),
         apart.machine.store.timers.len()
     );
+}
+
+fn poll(name: &str, request_id: &str) -> ReservedPoll {
+    ReservedPoll {
+        task_queue: name.into(),
+        sticky: name == "sticky",
+        identity: "worker".into(),
+        request_id: request_id.into(),
+        ..Default::default()
+    }
+}
+
+/// Brings each workflow to a timer, and returns the command that fires them all, which is due then.
+fn sleep(machine: &mut Machine, workflow_ids: &[&str]) -> Op {
+    for id in workflow_ids {
+        machine.reserved_polls = vec![poll("tq", "first")];
+        let started = machine.apply(id, start(id)).0.unwrap().started_tasks.pop();
+        let timer = commands::StartTimerCommandAttributes {
+            timer_id: "t".into(),
+            start_to_fire_timeout: Some(prost_types::Duration {
+                seconds: 1,
+                nanos: 0,
+            }),
+        };
+        let sleeps = completion(
+            workflow(started.unwrap().task),
+            Attributes::StartTimerCommandAttributes(timer),
+        );
+        machine.apply(id, sleeps).0.unwrap();
+    }
+
+    machine.now_ns += 2_000_000_000;
+    Op::FireTimers(log::FireTimers {
+        rows: machine.store.timers.values().cloned().collect(),
+        ..Default::default()
+    })
+}
+
+/// Which poll got the task of which workflow.
+fn pairs(reply: Reply) -> Vec<String> {
+    reply
+        .started_tasks
+        .into_iter()
+        .map(|started| {
+            let token = workflow(started.task).token.unwrap();
+            format!("{} {}", started.poll_request_id, token.workflow_id)
+        })
+        .collect()
+}
+
+#[test]
+fn timer_leaves_the_same_history_if_its_entry_starts_the_task() {
+    let [together, apart] = [true, false].map(|rides| {
+        let mut machine = Machine::new();
+        // From here on all task ids are varints of one length, so that the sizes of the histories can be compared.
+        machine.log_index = 1 << 10;
+        let fire = sleep(&mut machine, &["wf"]);
+        let mut worker = Worker {
+            machine,
+            rides,
+            polls: 0,
+            entries: 0,
+        };
+        workflow(worker.apply(fire, false, "sticky").1);
+        worker
+    });
+
+    assert_eq!(together.history(), apart.history());
+    assert_eq!((together.entries, apart.entries), (1, 2));
+}
+
+#[test]
+fn timers_of_several_runs_give_each_poll_one_task() {
+    let mut machine = Machine::new();
+    let fire = sleep(&mut machine, &["a", "b", "c"]);
+    machine.reserved_polls = vec![
+        poll("sticky", "one"),
+        poll("another queue", "idle"),
+        poll("sticky", "two"),
+    ];
+
+    let reply = machine.apply("", fire).0.unwrap();
+
+    assert_eq!(pairs(reply), ["one a", "two b"]);
+    let waiting = Vec::from_iter(
+        machine
+            .store
+            .tasks
+            .values()
+            .map(|row| row.workflow_id.as_str()),
+    );
+    assert_eq!(waiting, ["c"]);
+}
+
+#[test]
+fn worker_of_one_run_is_not_named_in_the_events_of_the_next() {
+    let mut machine = Machine::new();
+    let fire = sleep(&mut machine, &["a", "b"]);
+    let worker = Principal {
+        name: "worker".into(),
+        ..Default::default()
+    };
+    machine.reserved_polls = vec![ReservedPoll {
+        principal: Some(worker),
+        ..poll("sticky", "one")
+    }];
+
+    machine.apply("", fire).0.unwrap();
+
+    let named = |id| {
+        let events = history(&machine, id);
+        events
+            .iter()
+            .filter(|event| event.principal.is_some())
+            .count()
+    };
+    assert_eq!((named("a"), named("b")), (1, 0));
+}
+
+#[test]
+fn below_its_level_an_entry_of_timers_starts_a_task_only_for_its_last_run() {
+    let mut machine = Machine::at(features::TIMERS_START_TASKS - 1);
+    let fire = sleep(&mut machine, &["a", "b"]);
+    machine.reserved_polls = vec![poll("sticky", "one"), poll("sticky", "two")];
+
+    assert_eq!(pairs(machine.apply("", fire).0.unwrap()), ["one b"]);
 }

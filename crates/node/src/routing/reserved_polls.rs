@@ -2,19 +2,21 @@
 //! Then the entry that creates a task also starts it, and the start needs no entry of its own.
 //!
 //! The queues are guessed from the command: a start names one, so do scheduled activities, and the token of a completed
-//! activity names the queue of its workflow's next task. A wrong guess costs nothing, the poll simply waits again.
+//! activity names the queue of its workflow's next task. For a timer, the record of its run is read. A wrong guess costs nothing, the poll simply waits again.
 //!
 //! In a cluster another leader may have to repeat the command, and that leader has other pollers. There the node that forwards
 //! a command reserves (`queues::sticky_polls`), and only one of the *spare* polls that it has kept back for this (`state::spare_polls`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_api::log::activity_target::Target;
 use mainstay_api::log::command::Op;
-use mainstay_api::log::{Command, PollingWorker, Reply, ReservedPoll, TaskToken};
+use mainstay_api::log::{Command, FireTimers, PollingWorker, Reply, ReservedPoll, TaskToken};
+use mainstay_api::record::{TimerRow, timer_row};
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 use mainstay_base::{RunId, features, sometimes};
+use mainstay_engine::EntityKey;
 use mainstay_matching::{Poller, QueueKey, QueueKind, Reservation, WorkerDetails};
 use mainstay_runtime::Runtime;
 
@@ -89,16 +91,7 @@ pub(crate) fn reserve<R: Runtime>(
     }
 
     let mut polls = BTreeMap::new();
-    for candidate in candidate_queues(command.op.as_ref()?)
-        .into_iter()
-        .take(POLLS_MAX)
-    {
-        let sticky = candidate.sticky;
-        let queue = QueueKey {
-            namespace_id: command.namespace_id.clone(),
-            name: candidate.queue.into(),
-            kind: candidate.kind,
-        };
+    for ExpectedTask { queue, sticky } in expected_tasks(node, command) {
         let Some((reservation, principal)) = node.state().dispatch.reserve(&queue, node.now())
         else {
             continue;
@@ -179,6 +172,81 @@ fn needed_of<R: Runtime>(
         sdk_name,
         sdk_version,
     })
+}
+
+/// A task that a command is likely to create at once.
+struct ExpectedTask {
+    queue: QueueKey,
+    sticky: bool,
+}
+
+/// The tasks for which a command should reserve polls, at most [`POLLS_MAX`].
+fn expected_tasks<R: Runtime>(node: &Node<R>, command: &Command) -> Vec<ExpectedTask> {
+    let candidates = match &command.op {
+        Some(Op::FireTimers(fire)) => return after_timers(node, fire),
+        Some(op) => candidate_queues(op),
+        None => return Vec::new(),
+    };
+
+    candidates
+        .into_iter()
+        .take(POLLS_MAX)
+        .map(|candidate| ExpectedTask {
+            queue: QueueKey {
+                namespace_id: command.namespace_id.clone(),
+                name: candidate.queue.into(),
+                kind: candidate.kind,
+            },
+            sticky: candidate.sticky,
+        })
+        .collect()
+}
+
+/// The workflow tasks that follow the timers which workflows have set.
+fn after_timers<R: Runtime>(node: &Node<R>, fire: &FireTimers) -> Vec<ExpectedTask> {
+    // Apply matches polls and tasks by the names of their queues, which other namespaces may use too.
+    let is_one_namespace = fire
+        .rows
+        .windows(2)
+        .all(|pair| pair[0].namespace_id == pair[1].namespace_id);
+    if !is_one_namespace || node.level().now() < features::TIMERS_START_TASKS {
+        return Vec::new();
+    }
+
+    // The timers of one run cause one task.
+    let mut runs = BTreeSet::new();
+    fire.rows
+        .iter()
+        .filter(|row| row.kind() == timer_row::Kind::UserTimer && runs.insert(row.run_id.clone()))
+        .take(POLLS_MAX)
+        .filter_map(|row| after_timer(node, row))
+        .collect()
+}
+
+/// The next workflow task of a timer's run. `None` if the run has one already, or cannot be read: apply will find that out too.
+fn after_timer<R: Runtime>(node: &Node<R>, row: &TimerRow) -> Option<ExpectedTask> {
+    let entity = EntityKey {
+        namespace_id: row.namespace_id.clone(),
+        workflow_id: row.workflow_id.clone(),
+    };
+    let shard = node.shard(node.route(&entity)).ok()?;
+    let record = shard.run(&entity, row.run_id.parse().ok()?).ok()??;
+    if record.workflow_task.is_some() {
+        return None;
+    }
+
+    let sticky = !record.sticky_queue.is_empty();
+    let name = if sticky {
+        record.sticky_queue
+    } else {
+        record.task_queue
+    };
+    let queue = QueueKey {
+        namespace_id: entity.namespace_id,
+        name,
+        kind: QueueKind::Workflow,
+    };
+    Some(ExpectedTask { queue, sticky })
 }
 
 /// A queue in which a command may create a task.
