@@ -81,11 +81,14 @@ def run_rounds(given: argparse.Namespace, starts: dict[str, Start], load: Path, 
         # The order alternates, so that no server always runs first.
         for name, start in reversed(starts.items()) if number % 2 else starts.items():
             rounds = results[demand, name]
-            with tempfile.TemporaryDirectory(prefix="mainstay-compare-") as data, start(Path(data)) as subject:
+            with (
+                tempfile.TemporaryDirectory(prefix="mainstay-compare-") as data,
+                start(Path(data)) as subject,
                 # A server that was running already has kept its sleepers.
-                with sleeping(subject, load, 0 if subject.foreign_pids else given.sleepers):
-                    observer = relative_cpu(subject, rounds.relative_cpu)
-                    figures = measure(subject, load, demand.clients, given.seconds, given.warmup, observer, given.load, demand.offered_per_second)
+                sleeping(subject, load, 0 if subject.foreign_pids else given.sleepers),
+            ):
+                observer = relative_cpu(subject, rounds.relative_cpu)
+                figures = measure(subject, load, demand.clients, given.seconds, given.warmup, observer, given.load, demand.offered_per_second)
 
             rounds.figures.append(figures)
             print(f"round {number + 1}, {demand}, {name}: {figures.cpu_ms:.2f} ms, {figures.per_second:.1f} a second", flush=True)

@@ -8,12 +8,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support import Server, binary
+from support.building import WITHIN_S, build
 from temporalio import workflow
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
-
-from support import Server, binary
-from support.building import WITHIN_S, build
 
 BENCHES = Path(__file__).resolve().parents[2] / "benches"
 COMPARED = ["steps", "payloads", "fan-out", "messages", "timers"]
