@@ -99,7 +99,9 @@ impl Migration {
     /// the run would arrive without it.
     pub(crate) async fn copy_deployment_of(&self, run: &Run) -> Result<Option<Obstacle>> {
         let name = &run.info.worker_deployment_name;
-        if name.is_empty() || run.info.versioning_info.is_none() {
+        // Once the target is open, its deployments are its own. A run that was missed finds the copy from the cutover.
+        let is_target_open = matches!(self.phase(), crate::Phase::Open | crate::Phase::Finishing);
+        if name.is_empty() || run.info.versioning_info.is_none() || is_target_open {
             return Ok(None);
         }
 
