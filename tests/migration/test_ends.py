@@ -65,7 +65,7 @@ def start_family(client: PlainClient) -> list[str]:
     start(client, "parent")
     activity = {"activity_id": "a", "activity_type": {"name": "Any"}, "task_queue": {"name": "parent"}, "start_to_close_timeout": HOUR}
     decide(client, "parent", schedule_activity_task=activity)
-    client.call("RespondActivityTaskFailed", task_token=client.poll_activity("parent").task_token, failure={"message": "once"})
+    client.call("RespondActivityTaskFailed", task_token=client.poll_activity("parent").task_token, failure={"application_failure_info": {}})
 
     policies = ["TERMINATE", "REQUEST_CANCEL", "ABANDON"]
     for policy in policies:
