@@ -140,6 +140,21 @@ async def test_finish_repeats_no_work_of_the_target(old: PlainClient, new: Plain
         describe(new, "deleted")
 
 
+@long
+async def test_repeated_finish_looks_again(old: PlainClient, new: PlainClient, relay: Relay, migrate: Command) -> None:
+    start(old, "hidden")
+    relay.deny("DeprecateNamespace")
+    with missing_row(relay, "hidden"):
+        await migrate(*CUTOVER)
+        await migrate("--finish")
+
+    start(old, "unrelated")
+    assert (await migrate("--finish", code=1)).findings("blockers").keys() == {"unrelated"}
+    assert run_id(new, "hidden") == run_id(old, "hidden") and is_open(new, "hidden")
+    assert not is_open(old, "hidden") and is_open(old, "unrelated")
+
+
+@long
 async def test_finish_names_a_missed_schedule(old: PlainClient, relay: Relay, migrate: Command) -> None:
     old.create_schedule("nightly", 1, backfilled=1)
     until(lambda: old.call("ListSchedules").schedules)
@@ -181,7 +196,7 @@ async def test_stale_rows_are_ignored(old: PlainClient, new: PlainClient, relay:
 
 @pytest.mark.parametrize(("method", "code"), [
     ("GetWorkflowExecutionHistory", grpc.StatusCode.DATA_LOSS),
-    ("DescribeWorkflowExecution", grpc.StatusCode.INTERNAL),
+    pytest.param("DescribeWorkflowExecution", grpc.StatusCode.INTERNAL, marks=long),
     pytest.param("GetWorkflowExecutionHistory", grpc.StatusCode.NOT_FOUND, marks=long),
 ])
 async def test_damaged_runs_are_named(old: PlainClient, new: PlainClient, relay: Relay, migrate: Command, method: str, code: grpc.StatusCode) -> None:
@@ -203,6 +218,7 @@ async def test_damaged_runs_are_named(old: PlainClient, new: PlainClient, relay:
     assert new.count("Any") == 1 and is_open(new, "whole") and is_open(old, "damaged and skipped")
 
 
+@long
 async def test_run_that_is_damaged_after_the_cutover_may_hide_a_signal(old: PlainClient, relay: Relay, migrate: Command) -> None:
     start(old, "damaged")
     await migrate(*CUTOVER)

@@ -31,6 +31,8 @@ const REVOKE_ACCESS: &str = "revoke the access of clients to the source";
 enum Visit {
     Terminate,
     Reconcile,
+    /// As both, once the migration has finished. A run that is no part of it is only named.
+    Recheck,
 }
 
 impl Migration {
@@ -84,6 +86,15 @@ impl Migration {
             self.resume_queues().await?;
         }
         Ok(())
+    }
+
+    /// Looks at the source of a finished migration once more, whose lists may have hidden a run until now.
+    pub(crate) async fn recheck_source(&self) -> Result<()> {
+        self.verify_source().await?;
+        self.await_lists().await?;
+        self.visit_runs(RunList::Open, Visit::Recheck)
+            .await
+            .map(drop)
     }
 
     /// Makes the calls that every run needs, for one that does not exist.
@@ -199,18 +210,43 @@ impl Migration {
         let Some(run) = described.filter(|run| !self.is_skipped(run)) else {
             return Ok(false);
         };
-        if visit == Visit::Terminate && !run.is_open() {
+        if visit != Visit::Reconcile && !run.is_open() {
             return Ok(false);
         }
         if self.move_if_missed(id).await? == Move::Stuck {
             return Ok(false);
         }
 
-        if visit == Visit::Terminate {
-            return self.terminate(id).await;
+        match visit {
+            Visit::Terminate => self.terminate(id).await,
+            Visit::Reconcile => self.reconcile_listed(&run).await.map(|()| false),
+            Visit::Recheck => self.recheck_run(id).await,
+        }
+    }
+
+    /// Ends an open run of a finished migration if the target has it. Returns whether it has terminated it.
+    async fn recheck_run(&self, id: &WorkflowExecution) -> Result<bool> {
+        // The source's namespace may be in use again, so nothing else is touched.
+        if !self.target_has(id).await? {
+            let problem = "it is open at the source, and the target does not have it";
+            let remedy =
+                "if it belongs at the target, start it there and terminate it at the source";
+            self.block("workflow", &id.workflow_id, problem, remedy);
+            return Ok(false);
         }
 
-        self.reconcile(&run).await?;
+        let was_open = self.terminate(id).await?;
+        if let Some(run) = self.source.describe(id).await? {
+            self.reconcile(&run).await?;
+        }
+        Ok(was_open)
+    }
+
+    /// Reconciles a run that should have been terminated by now.
+    async fn reconcile_listed(&self, run: &Run) -> Result<()> {
+        let id = &run.id;
+        self.reconcile(run).await?;
+
         if run.is_open() && !self.is_blocked() {
             // A client has just started or reset it, or its row says that it has closed.
             let remedy = "stop the source's clients and repeat the command, or terminate it with the reason \"moved to Mainstay\"";
@@ -221,7 +257,7 @@ impl Migration {
                 remedy,
             );
         }
-        Ok(false)
+        Ok(())
     }
 
     /// Returns whether the run was open.

@@ -71,10 +71,15 @@ impl Migration {
 
     /// Whether the migration may end: nothing blocks, or the operator accepts leftovers. Then the blockers become warnings.
     pub(crate) fn may_end(&self) -> bool {
+        self.waive_blockers();
+        !self.is_blocked()
+    }
+
+    /// Turns the blockers into warnings if the operator accepts leftovers.
+    pub(crate) fn waive_blockers(&self) {
         if self.accepts_leftovers {
             lock(&self.report).accept_blockers();
         }
-        !self.is_blocked()
     }
 
     /// Awaits a call that the migration can do without. Returns `None` if it fails or takes long.

@@ -94,7 +94,7 @@ impl Migration {
         Ok(Move::Settled)
     }
 
-    async fn target_has(&self, id: &WorkflowExecution) -> Result<bool> {
+    pub(crate) async fn target_has(&self, id: &WorkflowExecution) -> Result<bool> {
         Ok(self.target.describe(id).await?.is_some())
     }
 
@@ -118,9 +118,12 @@ impl Migration {
 
     /// Moves a run that the target lacks, if the cutover has missed it.
     async fn move_absent(&self, run: &Run) -> Result<OrStuck<()>> {
-        let Some(copied) = self.was_chain_copied(run).await? else {
+        let Some(mut copied) = self.was_chain_copied(run).await? else {
             return Ok(Ok(()));
         };
+        if copied == Copied::No && self.may_retention_hide_copies().await? {
+            copied = Copied::Unknown;
+        }
 
         let is_live = run.is_open() || self.was_ended_by_finish(&run.id).await?;
         if !is_live {

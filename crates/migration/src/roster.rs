@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt};
 use mainstay_api::record::MigrationRecord;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_api::time::time_ns;
+use mainstay_api::time::{nanos, time_ns};
 use mainstay_base::Knob;
 use mainstay_base::limits::MIGRATION_SIZE_MAX;
 use mainstay_base::sync::lock;
@@ -16,7 +16,7 @@ use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::runs::Run;
-use crate::server::request;
+use crate::server::{call, request};
 use crate::{Migration, Result};
 
 const ROSTER_MAX: Knob<usize> = Knob::new("migration: runs in the roster", 2_048, &[64]);
@@ -84,6 +84,20 @@ impl Migration {
         }
         roster.hashes.sort_unstable();
         Ok(roster)
+    }
+
+    /// Whether there is no roster, and a copy may have ended at the target and outlived its retention by now.
+    pub(crate) async fn may_retention_hide_copies(&self) -> Result<bool> {
+        if lock(&self.record).roster_since_ns != 0 {
+            return Ok(false);
+        }
+
+        let described = call!(self.target, api::DescribeNamespaceRequest {}).await?;
+        let config = described.config.unwrap_or_default();
+        let retention_ns = nanos(config.workflow_execution_retention_ttl.as_ref());
+        let open_for_ns = self.now_ns().saturating_sub(lock(&self.record).opened_ns);
+        // The other half allows for clocks that differ.
+        Ok(open_for_ns > retention_ns / 2)
     }
 
     /// Whether the target had this run of the source when it was opened. Ask only about runs that it lacks now.

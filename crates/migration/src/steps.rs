@@ -264,6 +264,9 @@ impl Migration {
     pub async fn finish(&self) -> Result<()> {
         self.check_finish()?;
         if self.phase() == Phase::Finished {
+            let checked = self.recheck_source().await;
+            self.block_if_failed("the source is not checked", RESTORE_ACCESS, checked)?;
+            self.waive_blockers();
             return Ok(());
         }
 
@@ -278,7 +281,6 @@ impl Migration {
         self.update(&|record| {
             record.set_phase(Phase::Finished);
             record.task_queues.clear();
-            record.forget_cutover();
         })
         .await
     }
