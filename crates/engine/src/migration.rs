@@ -41,9 +41,13 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyRes
     let namespace = tx.namespace()?;
     if !takes_schedule_back(&namespace, command) {
         // Only a run that the cutover has missed may be added to a namespace that has been opened to clients.
-        let phases = match &command.change {
-            Some(Change::MissedRun(_)) => [Phase::Open, Phase::Finishing],
-            _ => COPYING_PHASES,
+        let phases: &[Phase] = match &command.change {
+            Some(Change::MissedRun(_)) => {
+                // A namespace that is on its way back takes no further run.
+                ensure_not_held(&namespace)?;
+                &[Phase::Open, Phase::Finishing, Phase::Finished]
+            }
+            _ => &COPYING_PHASES,
         };
         ensure_pass(&namespace, phases, command.pass)?;
     }
@@ -80,12 +84,12 @@ fn takes_schedule_back(namespace: &NamespaceRecord, command: &ImportCopy) -> boo
 /// # Errors
 /// FAILED_PRECONDITION.
 pub fn ensure_takes_copies(namespace: &NamespaceRecord, pass: u64) -> Result<(), Error> {
-    ensure_pass(namespace, COPYING_PHASES, pass)
+    ensure_pass(namespace, &COPYING_PHASES, pass)
 }
 
 /// Refuses a copy unless the migration is in one of `phases`. A migration copies in numbered passes, and a late command of an
 /// earlier pass must not overwrite a newer copy.
-fn ensure_pass(namespace: &NamespaceRecord, phases: [Phase; 2], pass: u64) -> Result<(), Error> {
+fn ensure_pass(namespace: &NamespaceRecord, phases: &[Phase], pass: u64) -> Result<(), Error> {
     let takes_copy = namespace
         .migration
         .as_ref()
