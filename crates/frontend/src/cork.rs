@@ -139,11 +139,18 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
             ready!(buffered.poll_drain(context))?;
         }
 
-        let before = buffered.buffer.len();
+        // A large answer comes as many frames. The buffer gets its full size at once, since each doubling would copy it.
+        let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
+        let length = buffered.buffer.len();
+        if length + bytes > KEPT_BYTES.get().max(buffered.buffer.capacity()) {
+            let capacity = BUFFER_BYTES.get() + bytes;
+            buffered.buffer.reserve_exact(capacity - length);
+        }
+
         for slice in slices {
             buffered.buffer.extend_from_slice(slice);
         }
-        Poll::Ready(Ok(buffered.buffer.len() - before))
+        Poll::Ready(Ok(bytes))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -215,6 +222,22 @@ mod tests {
         let mut read = Vec::new();
         let ((), ended) = tokio::join!(corked.drive(connection), client.read_to_end(&mut read));
         assert!(ended.is_ok() && read == sent);
+    }
+
+    #[tokio::test]
+    async fn frames_of_a_large_answer_are_copied_once() {
+        let (_client, server) = duplex(100);
+        let corked = CorkedStream::new(server);
+        let mut stream = corked.clone();
+        let frame = vec![7; 9 + (16 << 10)];
+
+        let mut capacities = Vec::new();
+        for _ in 0..4 {
+            stream.write_all(&frame).await.unwrap();
+            capacities.push(lock(&corked.0).buffer.capacity());
+        }
+
+        assert_eq!(capacities, [BUFFER_BYTES.get() + frame.len(); 4]);
     }
 
     #[tokio::test]

@@ -139,12 +139,25 @@ pub(crate) fn append(history: &mut Vec<u8>, event: &HistoryEvent) -> usize {
     size
 }
 
+/// An event of this size is not to be copied again when its batch grows.
+const LARGE_EVENT_BYTES: usize = 4 << 10;
+/// Enough for the events that schedule and start a workflow task.
+const FOLLOWING_EVENTS_BYTES: usize = 1 << 10;
+
 /// Appends the tag and length that precede an item of `repeated HistoryEvent events = 1`, and
 /// reserves room for the event.
 fn encode_event_header(history: &mut Vec<u8>, size: usize) {
     prost::encoding::encode_key(1, WireType::LengthDelimited, history);
     prost::encoding::encode_varint(size as u64, history);
-    history.reserve(size);
+
+    // Without room to spare, the next small event would double the buffer. That copies it, and the
+    // row would hold twice its size in the caches.
+    let spare = if size >= LARGE_EVENT_BYTES {
+        FOLLOWING_EVENTS_BYTES
+    } else {
+        0
+    };
+    history.reserve(size + spare);
 }
 
 /// Whether a worker that does not know this type of event may skip it, because it means nothing to
@@ -446,5 +459,18 @@ mod tests {
         for event in events {
             assert_eq!(HistoryEvent::decode(event).expect("decodes"), whole);
         }
+    }
+
+    #[test]
+    fn small_events_behind_a_large_one_do_not_grow_the_batch() {
+        let mut history = Vec::new();
+        let mut capacities = Vec::new();
+        for size in [50_000, 300, 300] {
+            encode_event_header(&mut history, size);
+            history.resize(history.len() + size, 0);
+            capacities.push(history.capacity());
+        }
+
+        assert_eq!(capacities, [capacities[0]; 3]);
     }
 }
