@@ -5,12 +5,15 @@ from datetime import datetime
 from itertools import pairwise
 
 import grpc
+from billing import create_endpoint
 from by_hand import decide, describe, events, is_open, refused, signal, start, start_child
 from clusters import CUTOVER
 from grpc_relay import Call, Forward, about
+from load import connect
 from plain_client import HOUR, PlainClient, payloads
 from support import succeeds, until
 from support.long_suite import long
+from temporalio.api.enums.v1 import CallbackState
 from temporalio.api.protocol.v1 import Message as ProtocolMessage
 from temporalio.api.update.v1 import Acceptance, Request
 from temporals import register
@@ -311,3 +314,19 @@ async def test_a_paused_run_blocks_and_moves_once_it_is_unpaused(ends: Ends) -> 
 
     await ends.back(*CUTOVER)
     decide(ends.temporal, "paused", complete_workflow_execution={})
+
+
+async def test_nexus_work_that_has_ended_is_not_done_again(ends: Ends) -> None:
+    old, new = ends.mainstay, ends.temporal
+    endpoint = f"e{old.namespace[:8]}"
+    await create_endpoint(await connect(ends.source.address), endpoint, namespace=old.namespace)
+    start(old, "caller")
+    decide(old, "caller", schedule_nexus_operation={"endpoint": endpoint, "service": "s", "operation": "o", "schedule_to_close_timeout": {"seconds": 1}})
+    start(old, "called", completion_callbacks=[{"nexus": {"url": "temporal://system"}}])
+    decide(old, "called", complete_workflow_execution={})
+    until(lambda: "nexus_operation_timed_out" in events(old, "caller"))
+    until(lambda: describe(old, "called").callbacks[0].state == CallbackState.CALLBACK_STATE_FAILED)
+
+    await ends.back(*CUTOVER)
+    assert not describe(new, "called").callbacks and not describe(new, "caller").pending_nexus_operations
+    decide(new, "caller", schedule_nexus_operation={"endpoint": endpoint, "service": "s", "operation": "o"})
