@@ -8,7 +8,7 @@ import pytest
 from billing import create_endpoint
 from by_hand import ACTIVITIES, decide, events, is_open, refused, signal, start, start_child
 from clusters import CUTOVER, Command
-from grpc_relay import Relay, about
+from grpc_relay import Call, Forward, Relay, about
 from load import connect
 from plain_client import HOUR, PlainClient, payloads
 from support import Server, binary, free_port, succeeds, until
@@ -83,9 +83,9 @@ async def test_a_deprecated_namespace_needs_another_name(ends: Ends) -> None:
 
     assert "is not the one that this way back began with" in (await ends.back("--finish", code=1)).stderr
     assert "open already" in (await ends.back("--prepare", f"--to-namespace={new.namespace}", code=1)).stderr
-    new.delete("child")
-    until(lambda: not has_run(new, "child"))
-    assert "does not have its run" in (await ends.back("--finish", f"--to-namespace={new.namespace}", code=1)).findings("blockers")["child"]
+    new.delete("parent")
+    until(lambda: not has_run(new, "parent"))
+    assert "does not have its run" in (await ends.back("--finish", f"--to-namespace={new.namespace}", code=1)).findings("blockers")["parent"]
 
 
 async def test_what_cannot_be_carried_blocks(ends: Ends) -> None:
@@ -237,7 +237,7 @@ async def test_a_started_attempt_is_awaited_or_repeated_when_told(ends: Ends) ->
     token = old.poll_activity("slow").task_token
     assert "its started attempt" in (await ends.back("--prepare")).findings("losses")["slow"]
 
-    # The second change of the record holds the source, and the third lets the attempt end.
+    # The command reads the record for the second time when it holds the source. It must lift the hold for the attempt to end.
     def complete() -> None:
         until(lambda: old.call("RespondActivityTaskCompleted", task_token=token), succeeds, ignoring=grpc.RpcError)
 
@@ -253,6 +253,21 @@ async def test_a_started_attempt_is_awaited_or_repeated_when_told(ends: Ends) ->
     old.poll_activity("lost")
     await ends.back(*CUTOVER, "--accept-repeats", f"--to-namespace={old.namespace}-2")
     assert PlainClient(ends.target, f"{old.namespace}-2").poll_activity("lost").task_token
+
+
+async def test_the_hold_is_lifted_for_a_message_under_way(ends: Ends) -> None:
+    """A message is under way for milliseconds, so a proxy claims one. The simulator catches real ones."""
+    start(ends.mainstay, "sender")
+
+    def claim_message(call: Call, forward: Forward) -> bytes:
+        assert not has_run(ends.temporal, "sender")
+        return forward(call) + bytes([5 << 3 | 2, len("sender")]) + b"sender"
+
+    with Relay(ends.source) as relay:
+        rule = relay.intercept("GetMigration", claim_message, after=1, times=2)
+        await Command(relay.address, ends.target.address, "-n", ends.mainstay.namespace, is_way_back=True)(*CUTOVER)
+        assert (rule.hits, relay.count("GetMigration")) == (2, 4), "one to load the record, and one for each hold"
+    assert is_open(ends.temporal, "sender")
 
 
 async def test_a_held_namespace_of_the_way_in_cannot_leave(ends: Ends) -> None:
