@@ -7,7 +7,7 @@ from itertools import pairwise
 import grpc
 from billing import create_endpoint
 from by_hand import decide, describe, events, is_open, refused, signal, start, start_child
-from clusters import CUTOVER
+from clusters import CUTOVER, Command
 from grpc_relay import Call, Forward, about
 from load import connect
 from plain_client import HOUR, PlainClient, payloads
@@ -163,13 +163,15 @@ async def test_an_abort_of_the_way_in_takes_no_scheduled_action_twice(ends: Ends
     await ends.way_in(*CUTOVER)
     before = len(actions(temporal, "all"))
     until(lambda: len(actions(mainstay, "all")) >= before + 3)
-    await ends.way_in("--abort", "--accept-repeats")
+    # Further actions fall due while the patch that resumes the schedule is on its way.
+    with ends.relay.delay("PatchSchedule", 2, times=1):
+        outcome = await Command(ends.relay.address, ends.source.address, "-n", name)("--abort", "--accept-repeats")
+    assert "all" not in outcome.findings("warnings")
 
     last = max(actions(mainstay, "all"))[0]
     until(lambda: max(actions(temporal, "all"))[0] > last)
     temporal.call("PatchSchedule", schedule_id="all", patch={"pause": "enough"})
-    count = temporal.call("DescribeSchedule", schedule_id="all").info.action_count
-    until(lambda: len(actions(temporal, "all")) == count)
+    until(lambda: len(actions(temporal, "all")) == temporal.call("DescribeSchedule", schedule_id="all").info.action_count)
     assert_each_second_once([name for name, _ in {*actions(temporal, "all"), *actions(mainstay, "all")}])
 
 
