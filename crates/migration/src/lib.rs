@@ -10,6 +10,7 @@
 
 mod activities;
 mod activity_callbacks;
+mod backfill;
 mod damage;
 mod departure;
 mod deployments;

@@ -81,7 +81,12 @@ impl Server {
     }
 
     /// The times of a schedule's actions, or the first [`MATCHING_TIMES_MAX`]. One call lists only a thousand.
-    async fn matching_times(&self, id: &str, mut after_ns: i64, until_ns: i64) -> Result<Vec<i64>> {
+    pub(crate) async fn matching_times(
+        &self,
+        id: &str,
+        mut after_ns: i64,
+        until_ns: i64,
+    ) -> Result<Vec<i64>> {
         let mut times = Vec::new();
         while times.len() < MATCHING_TIMES_MAX && after_ns < until_ns {
             let page = call!(
@@ -132,7 +137,7 @@ impl Migration {
     }
 
     /// Patches a schedule at the source. One that was deleted meanwhile is ignored.
-    async fn patch(&self, id: &str, patch: SchedulePatch) -> Result<()> {
+    pub(crate) async fn patch(&self, id: &str, patch: SchedulePatch) -> Result<()> {
         let request = request!(
             self.source,
             api::PatchScheduleRequest {
@@ -331,32 +336,12 @@ impl Migration {
                 ..SchedulePatch::default()
             },
         )
-        .await
-    }
+        .await?;
 
-    /// The time from which a schedule's actions are taken by neither side, or 0 if none is to be made up. `next_ns` was next at
-    /// the source. A target that was open has gone on from there, and is held by now.
-    async fn first_not_taken_ns(&self, id: &str, next_ns: i64) -> Result<i64> {
-        let was_open = lock(&self.record).opened_ns != 0;
-        if !was_open || next_ns == 0 {
-            return Ok(next_ns);
+        if is_exact {
+            self.close_gap(&id, &description, now_ns).await?;
         }
-
-        // A schedule that was deleted or paused at the target was meant to take no further action.
-        let Some(mut copy) = self.target.describe_schedule(id).await? else {
-            return Ok(0);
-        };
-        if state(&mut copy).paused {
-            return Ok(0);
-        }
-
-        // Buffered actions are not taken yet, and follow the last one that was.
-        let after_last_ns = last_action_ns(&copy).saturating_add(SECOND / 100);
-        let info = copy.info.unwrap_or_default();
-        if info.buffer_size > 0 {
-            return Ok(next_ns.max(after_last_ns));
-        }
-        Ok(time_ns(info.future_action_times.first()))
+        Ok(())
     }
 
     /// Waits until the wall clock is early in a second. Actions are due at whole seconds, and none must fall
