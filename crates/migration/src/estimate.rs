@@ -34,7 +34,11 @@ impl Migration {
     pub(crate) async fn estimate_pause(&self, sample: Sample) -> Result<()> {
         let closed = self.count(self.recently_closed()).await;
         let report = self.report();
-        let queues = lock(&self.record).task_queues.len() as u64;
+        let queues = if self.predates_queue_configs() {
+            0
+        } else {
+            lock(&self.record).task_queues.len() as u64
+        };
 
         // As if each open run had changed, and needed its description and its history.
         let calls =

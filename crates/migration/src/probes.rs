@@ -217,6 +217,10 @@ impl Migration {
         );
         self.require(describe, steps).await?;
 
+        if self.predates_queue_configs() {
+            self.warn_of_missing_fence();
+            return Ok(());
+        }
         match judge(self.source.call(&self.fence_probe()).await)? {
             Some(refusal) if refusal.is_unsupported => self.warn_of_missing_fence(),
             Some(refusal) => self.block_for(&refusal, steps),

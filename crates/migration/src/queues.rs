@@ -231,6 +231,11 @@ impl Migration {
     /// Stops the source from dispatching activities on all known task queues. If that fails for one, it resumes those that
     /// it has paused, so that the source is not left half fenced.
     pub(crate) async fn pause_queues(&self) -> Result<()> {
+        if self.predates_queue_configs() {
+            self.warn_of_missing_fence();
+            return Ok(());
+        }
+
         let total = lock(&self.record).task_queues.len() as u64;
         let started_at = self.host.uptime();
         let done = &AtomicU64::new(0);
@@ -347,7 +352,7 @@ impl Migration {
 
     /// Copies the rate limits and fairness weights of all known task queues, without the migration's pause.
     pub(crate) async fn copy_queue_configs(&self) -> Result<()> {
-        if self.options.is_dry_run {
+        if self.options.is_dry_run || self.predates_queue_configs() {
             return Ok(());
         }
         for kind in [

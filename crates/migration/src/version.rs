@@ -12,6 +12,8 @@ type Release = (u32, u32);
 const OLDEST: Release = (1, 25);
 /// From this release on, a run's description has the request id of its start.
 const SHOWS_REQUEST_IDS: Release = (1, 28);
+/// From this release on, task queues have a configuration.
+const CONFIGURES_QUEUES: Release = (1, 29);
 
 /// Reads a version such as `1.28.1` or `v1.29.0-rc.1`.
 fn release_of(version: &str) -> Option<Release> {
@@ -20,6 +22,14 @@ fn release_of(version: &str) -> Option<Release> {
 }
 
 impl Migration {
+    /// Whether the source is known to have no configuration of task queues, and so no fence. Then its queues need not be
+    /// described, of which Temporal 1.25 allows only ten a second.
+    pub(crate) fn predates_queue_configs(&self) -> bool {
+        let report = lock(&self.report);
+        let release = report.source_version.as_deref().and_then(release_of);
+        release.is_some_and(|release| release < CONFIGURES_QUEUES)
+    }
+
     /// Asks for the source's version, and warns of what it does not show. Fails if it is too old.
     pub(crate) async fn check_version(&self) -> Result<()> {
         let name = &self.options.source;
