@@ -67,6 +67,22 @@ OF_OLDER_SERVERS: dict[int, list[Reason]] = {
         Reason(r"workflow\.pending_activities\.current_retry_interval", "This version computes it also for an activity that is not backing off.",
                lambda it: not it.holder.HasField("next_attempt_schedule_time")),
     ],
+    27: [
+        Reason(r"workflow\.pending_activities\.activity_options\..*", NOT_SHOWN, was_empty),
+        Reason(r".*deployment_version\.(build_id|deployment_name)|.*\.versioning_override\.(override|pinned\..*)",
+               "This version has only the deprecated field, which is equal.", was_empty),
+        Reason(r"deployment row\.\w+_version_summary\..*|version row\.(\w+_since_time|routing_update_time|drainage_info\.status)|version.*\.status",
+               "This version shows it only in the description of a worker version, or leaves it to the reader.", was_empty),
+        Reason(SEARCH_ATTRIBUTE + r"TemporalWorkerDeploymentVersion\.data", "Later versions separate the two names by a colon, and drainage is counted so.",
+               lambda it: it.after == it.before.replace(b".", b":", 1)),
+    ],
+    25: [
+        Reason(r"workflow\.workflow_extended_info\.\w+|workflow\.pending_activities\.(next_attempt_schedule|scheduled)_time", NOT_SHOWN, was_empty),
+        Reason(r"workflow\.pending_activities\.scheduled_time", "As above, and this version does not show that a run was reset.",
+               lambda it: it.id.startswith("reset/") and it.after < it.before),
+        Reason(r"workflow\.workflow_execution_info\.state_transition_count", "This version does not show that a retry is over its backoff. The copy ends it.",
+               lambda it: it.id.startswith("due again/") and it.after == it.before + 1),
+    ],
 }
 """By the last minor version of Temporal, of those that are compared, for which they hold."""
 

@@ -272,16 +272,18 @@ def trigger(client: PlainClient, name: str) -> None:
     client.call("PatchSchedule", schedule_id=name, patch={"trigger_immediately": {}})
 
 
-def schedules(client: PlainClient, _minor: int) -> None:
+def schedules(client: PlainClient, minor: int) -> None:
     create_schedule(client, "resting", state={"paused": True, "notes": "mine", "limited_actions": True, "remaining_actions": 3},
                     policies={"overlap_policy": "SCHEDULE_OVERLAP_POLICY_BUFFER_ONE", "catchup_window": HOUR, "pause_on_failure": True})
     described = client.call("DescribeSchedule", schedule_id="resting")
     client.call("UpdateSchedule", schedule_id="resting", schedule=described.schedule, search_attributes={"indexed_fields": {"Color": value("red")}})
 
     create_schedule(client, "acting")
-    for _ in range(2):
+    trigger(client, "acting")
+    until(lambda: client.call("DescribeSchedule", schedule_id="acting").info.running_workflows)
+    if minor >= 28:
         trigger(client, "acting")
-    until(lambda: client.call("DescribeSchedule", schedule_id="acting").info.overlap_skipped == 1)
+        until(lambda: client.call("DescribeSchedule", schedule_id="acting").info.overlap_skipped == 1)
 
     def are_listed() -> bool:
         rows = {row.schedule_id: row for row in client.call("ListSchedules").schedules}
