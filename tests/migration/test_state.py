@@ -1,6 +1,7 @@
 """All state moves: both sides show the same, worker versions route as they did, and what is above a limit of the target blocks."""
 
 import json
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 import states
 from by_hand import await_listed, decide, describe, start
 from clusters import CUTOVER, SETTINGS_FLAGS, Command, temporal
+from google.protobuf.message import Message
 from grpc_relay import Relay
 from lists import missing_row
 from must_differ import COMPARED, NEVER_SET, reasons_for
@@ -17,6 +19,7 @@ from plain_client import PlainClient, payloads
 from support import Server, succeeds, until
 from support.long_suite import long
 from temporalio.api.enums.v1 import WorkerDeploymentVersionStatus as Status
+from temporalio.api.workflowservice import v1 as api
 from temporals import register as register_namespace
 from temporals import self_built
 from versions_by_hand import DEPLOYMENT, activity_on, await_current, decide_as, describe_version, poll_as, register, route, start_on
@@ -41,9 +44,27 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         server.kill()
 
 
+class PatientClient(PlainClient):
+    """Repeats a call that is UNAVAILABLE, as an SDK does. Temporal reloads a shard when a write to its store has timed out."""
+
+    def call(self, method: str, timeout_s: float = 60, **fields: object) -> Message:
+        if "request_id" in getattr(api, f"{method}Request").DESCRIPTOR.fields_by_name:
+            fields.setdefault("request_id", str(uuid.uuid4()))
+
+        def attempt() -> Message | None:
+            try:
+                return PlainClient.call(self, method, timeout_s, **fields)
+            except grpc.RpcError as error:
+                if error.code() != grpc.StatusCode.UNAVAILABLE:
+                    raise
+                return None
+
+        return until(attempt, lambda response: response is not None)
+
+
 async def move_and_compare(source: Server, old: PlainClient, target: Server, minor: int) -> likeness.Shown:
     """Returns what the source shows."""
-    states.fill(old, source.address, minor)
+    states.fill(PatientClient(source, old.namespace), source.address, minor)
     schedules = likeness.read_schedules(old)
     await Command(source.address, target.address, "-n", old.namespace)(*CUTOVER)
 
