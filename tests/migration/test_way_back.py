@@ -17,7 +17,7 @@ from temporalio.api.enums.v1 import CallbackState
 from temporalio.api.protocol.v1 import Message as ProtocolMessage
 from temporalio.api.update.v1 import Acceptance, Request
 from temporals import register
-from way_back import Ends, actions, create_schedule, destination, ends, has_run  # noqa: F401
+from way_back import Ends, actions, create_schedule, has_run
 
 FAILURE = {"message": "no", "application_failure_info": {"next_retry_delay": {"seconds": 1_000}}}
 JSON = {"encoding": b"json/plain"}

@@ -16,7 +16,7 @@ from support.long_suite import long
 from temporalio.api.operatorservice.v1 import RemoveSearchAttributesRequest
 from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
 from temporals import register
-from way_back import RETENTION, Ends, activity, create_schedule, destination, ends, has_run  # noqa: F401
+from way_back import RETENTION, Ends, activity, create_schedule, has_run
 
 FAILURE = {"message": "no", "application_failure_info": {"next_retry_delay": {"seconds": 1_000}}}
 

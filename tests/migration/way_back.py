@@ -37,8 +37,9 @@ class Ends:
             OperatorServiceStub(channel).AddSearchAttributes(request, timeout=60)
 
 
-@pytest.fixture(scope="module", params=["1.32", pytest.param("1.28", marks=long)])
+@pytest.fixture(scope="module", params=["1.32", pytest.param("1.28", marks=long), pytest.param("1.32.0", marks=long)])
 def destination(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Server]]:
+    # The gate has only the development server.
     if request.param == "1.32":
         yield request.param, request.getfixturevalue("importer")
         return
