@@ -8,6 +8,7 @@ import pytest
 from clusters import SETTINGS_FLAGS, Command, importing_temporal, source_of
 from plain_client import PlainClient
 from support import Server, succeeds, until
+from way_back import destination, ends  # noqa: F401
 
 
 @pytest.fixture(scope="session")
