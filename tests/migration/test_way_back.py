@@ -226,6 +226,7 @@ async def test_a_timeout_during_the_import_reaches_relatives_that_come_later(end
         await asyncio.sleep(2)
     await cutover
 
+    assert ends.relay.count("RefreshWorkflowTasks") == 2
     assert rule.hits and is_open(old, "hasty") and is_open(old, "impatient")
     until(lambda: "child_workflow_execution_timed_out" in events(new, "waiting"))
     until(lambda: events(new, "doomed")[-1] == "workflow_execution_terminated")
