@@ -5,6 +5,7 @@ dependencies they are. A lock file then names all platforms, and npm installs th
 """
 
 import json
+from collections.abc import Mapping
 from pathlib import Path
 
 from archive import Entry, program, tar, zipped
@@ -68,7 +69,7 @@ def server(release: Release) -> list[Entry]:
     ]
 
 
-def write(release: Release, name: str, fields: dict[str, object], files: list[Entry]) -> Path:
+def write(release: Release, name: str, fields: Mapping[str, object], files: list[Entry]) -> Path:
     """Writes the file `name`. `fields` go into its `package.json`."""
     manifest = {
         **fields,
