@@ -38,7 +38,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 class Trip:
     def __init__(self, nodes: Nodes, runs: int) -> None:
         # Many short timers and retries would keep a small machine busy all by themselves.
-        self._journeys = Journeys(runs, period_s=5, interval_s=2) if runs <= FEW_RUNS else Journeys(runs, period_s=60, interval_s=5)
+        self._journeys = Journeys(runs, period_s=10, interval_s=10) if runs <= FEW_RUNS else Journeys(runs, period_s=60, interval_s=10)
         self._nodes, self._runs = nodes, runs
         self._mainstay = nodes.servers[0]
         self._namespace = str(uuid.uuid4())
