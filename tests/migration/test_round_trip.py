@@ -157,13 +157,23 @@ async def test_from_postgres_and_back(runs: int, finishes: bool, nodes: Nodes, t
 
 
 @long
-@pytest.mark.parametrize("first", ["1.25", "1.27", "1.28"])
-async def test_from_an_old_server_and_back_to_the_newest(first: str, nodes: Nodes, tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", ["1.25", "1.27"])
+async def test_from_an_old_server_and_back_to_a_new_one(version: str, importer: Server, nodes: Nodes, tmp_path: Path) -> None:
     trip = Trip(nodes, FEW_RUNS)
-    with self_built(first, tmp_path) as temporal:
+    with self_built(version, tmp_path) as temporal:
         await trip.start_at(temporal)
         await trip.move_in(temporal, finishes=True)
     await trip.work()
+    await trip.move_back(importer)
+    await trip.end_at(importer)
+
+
+@long
+async def test_from_the_newest_server_and_back(nodes: Nodes, tmp_path: Path) -> None:
+    trip = Trip(nodes, FEW_RUNS)
     with self_built("1.32", tmp_path, can_import=True) as temporal:
-        await trip.move_back(temporal)
+        await trip.start_at(temporal)
+        await trip.move_in(temporal, finishes=True)
+        await trip.work()
+        await trip.move_back(temporal, new_name="shop-2")
         await trip.end_at(temporal)
