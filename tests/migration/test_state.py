@@ -45,7 +45,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 class PatientClient(PlainClient):
-    """Repeats a call that is UNAVAILABLE, as an SDK does. Temporal reloads a shard when a write to its store has timed out."""
+    """Repeats a call that is UNAVAILABLE, as an SDK does. On a loaded machine Temporal may answer "shard status unknown"."""
 
     def call(self, method: str, timeout_s: float = 60, **fields: object) -> Message:
         if "request_id" in getattr(api, f"{method}Request").DESCRIPTOR.fields_by_name:
