@@ -153,6 +153,7 @@ async def test_no_scheduled_action_is_missed_or_taken_twice(ends: Ends) -> None:
     assert_each_second_once([name for name, _ in {*actions(old, "all"), *actions(new, "all")}])
 
 
+@long
 async def test_an_abort_of_the_way_in_takes_no_scheduled_action_twice(ends: Ends) -> None:
     name = f"{ends.mainstay.namespace}-in"
     temporal, mainstay = register(ends.target, name), PlainClient(ends.source, name)
@@ -175,6 +176,7 @@ async def test_an_abort_of_the_way_in_takes_no_scheduled_action_twice(ends: Ends
     assert_each_second_once([name for name, _ in {*actions(temporal, "all"), *actions(mainstay, "all")}])
 
 
+@long
 async def test_an_abort_takes_back_the_copies_and_a_later_cutover_works(ends: Ends) -> None:
     old, new = ends.mainstay, ends.temporal
     start(old, "parent")
@@ -232,6 +234,7 @@ async def test_a_timeout_during_the_import_reaches_relatives_that_come_later(end
     until(lambda: events(new, "doomed")[-1] == "workflow_execution_terminated")
 
 
+@long
 async def test_the_runs_of_the_way_in_are_listed_and_replaced_only_when_told(ends: Ends) -> None:
     name = f"{ends.mainstay.namespace}-in"
     temporal, mainstay = register(ends.target, name), PlainClient(ends.source, name)
@@ -306,6 +309,7 @@ async def test_a_pinned_run_stays_on_its_version(ends: Ends) -> None:
     assert poll(new, "pinned", **worker("one")).task_token
 
 
+@long
 async def test_a_paused_run_blocks_and_moves_once_it_is_unpaused(ends: Ends) -> None:
     start(ends.mainstay, "paused")
     ends.mainstay.call("PauseWorkflowExecution", workflow_id="paused", reason="why")
@@ -319,6 +323,7 @@ async def test_a_paused_run_blocks_and_moves_once_it_is_unpaused(ends: Ends) -> 
     decide(ends.temporal, "paused", complete_workflow_execution={})
 
 
+@long
 async def test_nexus_work_that_has_ended_is_not_done_again(ends: Ends) -> None:
     old, new = ends.mainstay, ends.temporal
     endpoint = f"e{old.namespace[:8]}"

@@ -66,6 +66,7 @@ async def test_an_unfit_target_blocks_before_anything_changes(ends: Ends, source
     assert "has not been opened" in (await ends.back("--finish", code=1)).stderr
 
 
+@long
 async def test_a_deprecated_namespace_needs_another_name(ends: Ends) -> None:
     old = ends.mainstay
     start(old, "parent")
@@ -129,6 +130,7 @@ async def test_what_cannot_be_carried_blocks(ends: Ends) -> None:
     signal(old, "caller")
 
 
+@long
 async def test_what_only_a_description_shows_blocks(ends: Ends) -> None:
     """These states are costly to make, or need settings, so a proxy in front of Mainstay claims them."""
     old = ends.mainstay
@@ -231,6 +233,7 @@ async def test_an_abort_releases_the_source_without_the_target(ends: Ends) -> No
     await ends.back("--abort")
 
 
+@long
 async def test_a_started_attempt_is_awaited_or_repeated_when_told(ends: Ends) -> None:
     old, new = ends.mainstay, ends.temporal
     old.schedule_activity("slow", payloads(1))
