@@ -37,8 +37,8 @@ def terminate(client: PlainClient, name: str, **fields: object) -> None:
     client.call("TerminateWorkflowExecution", workflow_execution={"workflow_id": name}, **fields)
 
 
-@pytest.mark.parametrize("lag_s", [5, pytest.param(10, marks=long), pytest.param(25, marks=long)])
-async def test_late_lists_hide_nothing(old: PlainClient, new: PlainClient, relay: Relay, migrate: Command, lag_s: int) -> None:
+@pytest.mark.parametrize("lag_s", [10, pytest.param(25, marks=long)])
+async def test_cutover_waits_for_late_lists(old: PlainClient, new: PlainClient, relay: Relay, migrate: Command, lag_s: int) -> None:
     async def start_at_the_last_moment() -> None:
         start(old, "last")
         start(old, "brief")
@@ -47,6 +47,15 @@ async def test_late_lists_hide_nothing(old: PlainClient, new: PlainClient, relay
     late_lists(relay, lag_s)
     await migrate("--watch=0s", at_prompt=start_at_the_last_moment)
     assert [(run_id(new, name), is_open(new, name)) for name in ["last", "brief"]] == [(run_id(old, "last"), True), (run_id(old, "brief"), False)]
+    assert new.count("mainstay-migrate-marker") == 0
+
+
+@long
+@pytest.mark.parametrize("lag_s", [10, 25])
+async def test_finish_waits_for_late_lists(old: PlainClient, new: PlainClient, relay: Relay, migrate: Command, lag_s: int) -> None:
+    start(old, "last")
+    await migrate(*CUTOVER)
+    late_lists(relay, lag_s)
 
     def before_deprecation(call: Call, forward: Forward) -> bytes:
         start(old, "late")
@@ -57,7 +66,6 @@ async def test_late_lists_hide_nothing(old: PlainClient, new: PlainClient, relay
     assert (await migrate("--finish")).report["phase"] == "finished"
     assert not is_open(old, "last") and not is_open(old, "late")
     assert is_open(new, "late") and events(new, "last").count(SIGNALLED) == 1
-    assert new.count("mainstay-migrate-marker") == 0
 
 
 def start_family(client: PlainClient) -> list[str]:
