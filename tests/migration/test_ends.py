@@ -194,11 +194,11 @@ async def test_stale_rows_are_ignored(old: PlainClient, new: PlainClient, relay:
     old.delete("deleted")
     await_listed(old, 2)
 
-    assert (await migrate(*CUTOVER)).report["openRuns"] == 1
+    open_runs = (await migrate(*CUTOVER)).report["openRuns"]
     # No list of closed runs will show this one, and its signal must arrive all the same.
     signal(old, "open")
     report = (await migrate("--finish")).report
-    assert (report["phase"], report["terminatedRuns"], report["deliveredRequests"]) == ("finished", 1, 1)
+    assert (report["phase"], report["terminatedRuns"], report["deliveredRequests"], open_runs) == ("finished", 1, 1, 1)
     assert events(new, "open").count(SIGNALLED) == 1 and not is_open(new, "closed")
 
 
