@@ -48,6 +48,8 @@ SHOWN_DIFFERENTLY = [
            is_a_moment_apart),
     Reason(VERSION_ROW + r"\.drainage_info\.last_(changed|checked)_time", "Temporal shows times of a drainage that has no status.",
            lambda it: not it.holder.status),
+    Reason(r".*\.drainage_info\.last_checked_time", "Temporal's row lags behind the version's own description, and the target goes on checking.",
+           lambda it: 0 < it.before < it.after),
     Reason(r"deployment\.worker_deployment_info\.routing_config_update_state", "In Mainstay a routing takes effect at once."),
 ]
 
