@@ -4,6 +4,7 @@ import re
 import urllib.request
 import uuid
 from collections.abc import Iterator
+from pathlib import Path
 
 import grpc
 import pytest
@@ -74,8 +75,8 @@ def test_only_a_real_limit_rules_out_eager_activities(stub: WorkflowServiceStub,
     poll.cancel()
 
 
-@pytest.mark.parametrize("is_sticky", [True, False])
-def test_one_entry_fires_a_timer_and_starts_the_workflow_task(stub: WorkflowServiceStub, port: int, is_sticky: bool) -> None:
+def sleep_and_waiting_poll(stub: WorkflowServiceStub, is_sticky: bool) -> tuple[api.RespondWorkflowTaskCompletedRequest, grpc.Future]:
+    """The completion that sets a new workflow's timer, and the poll that waits for the task after it."""
     task, activity_poll = workflow_task_and_waiting_poll(stub, GO_DEFAULT)
     activity_poll.cancel()
     normal = task.workflow_execution.workflow_id
@@ -88,9 +89,29 @@ def test_one_entry_fires_a_timer_and_starts_the_workflow_task(stub: WorkflowServ
     completion = api.RespondWorkflowTaskCompletedRequest(
         namespace="default", task_token=task.task_token, sticky_attributes=StickyExecutionAttributes(worker_task_queue=queue) if is_sticky else None,
         commands=[Command(command_type=CommandType.COMMAND_TYPE_START_TIMER, start_timer_command_attributes=timer)])
+    return completion, poll
+
+
+@pytest.mark.parametrize("is_sticky", [True, False])
+def test_one_entry_fires_a_timer_and_starts_the_workflow_task(stub: WorkflowServiceStub, port: int, is_sticky: bool) -> None:
+    completion, poll = sleep_and_waiting_poll(stub, is_sticky)
     before = entries(port)
     stub.RespondWorkflowTaskCompleted(completion, timeout=WITHIN_S)
 
     assert [event.event_type for event in poll.result().history.events[-3:]] == [
         EventType.EVENT_TYPE_TIMER_FIRED, EventType.EVENT_TYPE_WORKFLOW_TASK_SCHEDULED, EventType.EVENT_TYPE_WORKFLOW_TASK_STARTED]
     assert entries(port) - before == 2, "the completion, and the timer with the start of its task"
+
+
+def test_task_after_a_timer_suggests_continue_as_new_by_the_limit_of_its_namespace(tmp_path: Path) -> None:
+    settings = tmp_path / "dynamic.yaml"
+    settings.write_text("limit.historyCount.suggestContinueAsNew: [{value: 5, constraints: {namespace: default}}]")
+
+    with Server("--dynamic-config-file", str(settings)) as server, grpc.insecure_channel(server.address) as channel:
+        stub = WorkflowServiceStub(channel)
+        completion, poll = sleep_and_waiting_poll(stub, is_sticky=False)
+        stub.RespondWorkflowTaskCompleted(completion, timeout=WITHIN_S)
+        events = poll.result().history.events
+
+    starts = [event.workflow_task_started_event_attributes for event in events if event.event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_STARTED]
+    assert [start.suggest_continue_as_new for start in starts] == [False, True]

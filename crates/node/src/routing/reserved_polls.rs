@@ -2,7 +2,8 @@
 //! Then the entry that creates a task also starts it, and the start needs no entry of its own.
 //!
 //! The queues are guessed from the command: a start names one, so do scheduled activities, and the token of a completed
-//! activity names the queue of its workflow's next task. For a timer, the record of its run is read. A wrong guess costs nothing, the poll simply waits again.
+//! activity names the queue of its workflow's next task. For a timer, the record of its run is read.
+//! A wrong guess costs nothing, the poll simply waits again.
 //!
 //! In a cluster another leader may have to repeat the command, and that leader has other pollers. There the node that forwards
 //! a command reserves (`queues::sticky_polls`), and only one of the *spare* polls that it has kept back for this (`state::spare_polls`).
@@ -21,7 +22,7 @@ use mainstay_matching::{Poller, QueueKey, QueueKind, Reservation, WorkerDetails}
 use mainstay_runtime::Runtime;
 
 use crate::node::Node;
-use crate::routing::full_disks;
+use crate::routing::{full_disks, limits};
 
 /// How many polls one command may reserve.
 const POLLS_MAX: usize = 32;
@@ -204,12 +205,7 @@ fn expected_tasks<R: Runtime>(node: &Node<R>, command: &Command) -> Vec<Expected
 
 /// The workflow tasks that follow the timers which workflows have set.
 fn after_timers<R: Runtime>(node: &Node<R>, fire: &FireTimers) -> Vec<ExpectedTask> {
-    // Apply matches polls and tasks by the names of their queues, which other namespaces may use too.
-    let is_one_namespace = fire
-        .rows
-        .windows(2)
-        .all(|pair| pair[0].namespace_id == pair[1].namespace_id);
-    if !is_one_namespace || node.level().now() < features::TIMERS_START_TASKS {
+    if !may_start_tasks(node, fire) {
         return Vec::new();
     }
 
@@ -221,6 +217,25 @@ fn after_timers<R: Runtime>(node: &Node<R>, fire: &FireTimers) -> Vec<ExpectedTa
         .take(POLLS_MAX)
         .filter_map(|row| after_timer(node, row))
         .collect()
+}
+
+/// Whether an entry of timers, which names no namespace, would start tasks as entries of their own do.
+fn may_start_tasks<R: Runtime>(node: &Node<R>, fire: &FireTimers) -> bool {
+    let level = node.level().now();
+    let Some(namespace_id) = fire.rows.first().map(|row| &row.namespace_id) else {
+        return false;
+    };
+
+    // Apply matches polls and tasks by the names of their queues, which other namespaces may use too.
+    let is_one_namespace = fire
+        .rows
+        .iter()
+        .all(|row| row.namespace_id == *namespace_id);
+    // A start suggests continue-as-new by the entry's limits, and a namespace may have others.
+    let has_its_limits =
+        limits::of_namespace(node, "", level) == limits::of_namespace(node, namespace_id, level);
+
+    level >= features::TIMERS_START_TASKS && is_one_namespace && has_its_limits
 }
 
 /// The next workflow task of a timer's run. `None` if the run has one already, or cannot be read: apply will find that out too.
