@@ -34,9 +34,6 @@ const PURGE_POSITION: u8 = 5;
 
 /// The size of the write buffer. It also bounds how much of the write-ahead log is replayed on opening.
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
-/// How many flushed write buffers begin a compaction. A busy node purges its log after every four, which is also RocksDB's
-/// default here. Then a compaction would copy nearly every entry just before its purge.
-const TABLES_FOR_COMPACTION: i32 = 8;
 /// The block cache is small, since entries are rarely read back: only for a lagging follower, and on opening.
 const CACHE_BYTES: usize = 4 << 20;
 const READAHEAD_BYTES: usize = 256 << 10;
@@ -113,7 +110,6 @@ impl RocksLog {
         tail::cut(tail)?;
         options.set_wal_recovery_mode(rocksdb::DBRecoveryMode::TolerateCorruptedTailRecords);
         options.set_block_based_table_factory(&table_options(CACHE_BYTES));
-        options.set_level_zero_file_num_compaction_trigger(TABLES_FOR_COMPACTION);
 
         let db = crate::open(&options, directory)?;
         Ok(Self::of(db, directory, waits_for_disk))

@@ -159,28 +159,6 @@ fn the_log_passes_the_suite_and_a_reopening() {
 }
 
 #[test]
-fn the_log_is_not_compacted_before_its_first_purge_is_due() {
-    let directory = directory();
-    let log = RocksLog::open(directory.path()).expect("opens");
-
-    // The seventh write buffer of 16 MiB begins only when the fifth has been flushed.
-    let entry = Bytes::from(vec![b'e'; 256 << 10]);
-    for first in 1..=4 * 104 {
-        let append = LogOp::Append {
-            group: 1,
-            first,
-            entries: vec![entry.clone()],
-        };
-        log.write(&[append]).expect("writes");
-    }
-
-    let figures = log.figures();
-    assert!(figures.first_level_files >= 5);
-    assert_eq!(figures.running_compactions, 0);
-    assert_eq!(figures.pending_compaction_bytes, 0);
-}
-
-#[test]
 fn the_state_passes_the_suite_and_a_clean_end_keeps_all() {
     let directory = directory();
     let state = RocksState::open(directory.path()).expect("opens");
