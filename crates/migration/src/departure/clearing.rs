@@ -10,11 +10,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
-use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as A};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::time::time_ns;
 use mainstay_base::sync::lock;
 use mainstay_base::{Knob, sometimes};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::Departure;
 use crate::passes::{LIST_LAG, RunList, SETTLE_TIMEOUT};
@@ -47,9 +48,25 @@ pub(super) enum Standing {
     Unrelated,
 }
 
-/// The first client or worker that has caused one of these events.
+/// The first client, worker or signalling workflow that has caused one of these events.
 pub(super) fn author_among(events: &[HistoryEvent]) -> Option<&str> {
-    events.iter().find_map(author)
+    events
+        .iter()
+        .find_map(|event| author(event).or_else(|| signalling_workflow(event)))
+}
+
+/// The id of the workflow that has sent a signal. It may be one that stays at the target, and never sends that again.
+fn signalling_workflow(event: &HistoryEvent) -> Option<&str> {
+    let Some(A::WorkflowExecutionSignaledEventAttributes(signal)) = &event.attributes else {
+        return None;
+    };
+    Some(
+        signal
+            .external_workflow_execution
+            .as_ref()?
+            .workflow_id
+            .as_str(),
+    )
 }
 
 /// How many leading events two histories of a run share. An import rewrites events, but keeps their types and times.
@@ -198,7 +215,7 @@ impl Departure {
             match self.standing(&run).await? {
                 Standing::Stale => {
                     stale_runs.fetch_add(1, Ordering::Relaxed);
-                    self.list_in_the_way("workflow", workflow_id, &format!("its run {run_id} at the target is out of date"));
+                    self.list_stale_run(&run.id);
                 }
                 Standing::Conflicting(reason) => self.migration.block(
                     "workflow",
@@ -239,6 +256,16 @@ impl Departure {
         self.delete_stale_schedules().await?;
         self.delete_runs(since_ns, |standing| matches!(standing, Standing::Stale))
             .await
+    }
+
+    /// Names a run that `--replace` deletes, unless this command has named it.
+    fn list_stale_run(&self, id: &WorkflowExecution) {
+        let key = xxh3_128(format!("{} {}", id.run_id, id.workflow_id).as_bytes());
+        let is_new = lock(&self.listed_runs).insert(key);
+        if is_new {
+            let problem = format!("its run {} at the target is out of date", id.run_id);
+            self.list_in_the_way("workflow", &id.workflow_id, &problem);
+        }
     }
 
     /// Names something that `--replace` deletes.
@@ -316,6 +343,11 @@ impl Departure {
             }
             if !is_doomed(&standing) {
                 return Ok(());
+            }
+
+            // The target's lists lag, and its timers start further runs, so the first look may have missed this one.
+            if matches!(standing, Standing::Stale) {
+                self.list_stale_run(&run.id);
             }
 
             remaining.fetch_add(1, Ordering::Relaxed);

@@ -40,7 +40,7 @@ pub struct DepartureOptions {
     pub replaces: bool,
     /// Whether work may be done twice: a started attempt of an activity, or after an abort what the target has done.
     pub accepts_repeats: bool,
-    /// Is called for everything that is in the way, before any of it is deleted. A report has room for only a hundred.
+    /// Is called for everything that is in the way, before it is deleted. A report has room for only a hundred.
     pub announce: Arc<dyn Fn(&Finding) + Send + Sync>,
 }
 
@@ -74,6 +74,8 @@ pub struct Departure {
     own_report: Mutex<DepartureReport>,
     /// The uptime at which the target's namespace or its search attributes may have been created.
     configured_at: Mutex<Duration>,
+    /// Hashes of the ids of the runs that were named as in the way.
+    listed_runs: Mutex<BTreeSet<u128>>,
     /// The worker versions to which the open runs that were read are pinned.
     pinned_versions: Mutex<BTreeSet<deployments::Version>>,
 }
@@ -121,6 +123,7 @@ impl Departure {
             announce: options.announce,
             target: Target::default(),
             own_report: Mutex::default(),
+            listed_runs: Mutex::default(),
             pinned_versions: Mutex::default(),
         })
     }

@@ -18,7 +18,7 @@ use super::events::{Rewrite, next_call};
 use crate::runs::{Run, decoded, execution};
 use crate::server::{Server, found};
 use crate::temporal_admin::{ImportWorkflowExecutionRequest, VersionHistory, VersionHistoryItem};
-use crate::{Error, Result};
+use crate::{Error, Phase, Result};
 
 /// Temporal's hosts cache namespaces and search attributes, and refuse what is new to them for up to this long.
 pub(super) const CACHE_LAG: Knob<Duration> =
@@ -71,8 +71,11 @@ impl Departure {
         if !self.check_description(run) {
             return Ok(None);
         }
-        let Some(mut events) = self.migration.source.events(run).await? else {
-            return Ok(None);
+        let mut events = match self.migration.source.events(run).await? {
+            Some(events) => events,
+            // No open run is deleted under the hold, so its history is missing.
+            None if run.is_open() && self.phase() == Phase::Fenced => Vec::new(),
+            None => return Ok(None),
         };
         if events.len() as i64 != run.info.history_length {
             let problem = format!(

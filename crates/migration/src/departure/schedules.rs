@@ -10,7 +10,9 @@ use futures_util::FutureExt;
 use mainstay_api::log::{ScheduleCopy, import_copy::Change};
 use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::common::v1::{Payload, Payloads, WorkflowType};
-use mainstay_api::temporal::enums::v1::{EventType, TaskQueueKind};
+use mainstay_api::temporal::enums::v1::{
+    EventType, ScheduleOverlapPolicy as Overlap, TaskQueueKind,
+};
 use mainstay_api::temporal::history::v1::{
     HistoryEvent, WorkflowExecutionStartedEventAttributes, WorkflowTaskScheduledEventAttributes,
     history_event::Attributes as A,
@@ -194,8 +196,7 @@ impl Departure {
             };
             lock(&migration.report).schedules += 1;
 
-            // This warns of buffered actions that do not move.
-            migration.next_action_ns(&id, &description).await?;
+            self.check_buffer(&id, &description).await?;
             let action = description
                 .schedule
                 .and_then(|schedule| schedule.action?.action);
@@ -230,6 +231,39 @@ impl Departure {
             .source
             .for_each_schedule(&|id| check(id).boxed())
             .await
+    }
+
+    /// Reports a blocker if a schedule has buffered actions that do not move. The target finds only those again that its spec
+    /// has called for since the last action, and only if the schedule may buffer them.
+    async fn check_buffer(&self, id: &str, description: &Description) -> Result<()> {
+        let migration = &self.migration;
+        let info = description.info.clone().unwrap_or_default();
+        // Without an action the first start is under way, and the hold waits for that.
+        if info.buffer_size <= 0 || info.recent_actions.is_empty() {
+            return Ok(());
+        }
+
+        let until_ns = match info.future_action_times.first() {
+            Some(next) => time_ns(Some(next)) - 1,
+            None => migration.now_ns(),
+        };
+        let due = migration
+            .source
+            .matching_times(id, last_action_ns(description), until_ns)
+            .await?;
+
+        let schedule = description.schedule.clone().unwrap_or_default();
+        let is_paused = schedule.state.is_some_and(|state| state.paused);
+        let skips = schedule.policies.unwrap_or_default().overlap_policy() == Overlap::Skip;
+        if is_paused || skips || (due.len() as i64) < info.buffer_size {
+            let problem = "it has buffered actions that do not move, such as triggers or backfills";
+            let remedy = "let its running workflows end until its buffer is empty";
+            migration.block(KIND, id, problem, remedy);
+            return Ok(());
+        }
+
+        // This warns if the times of the buffered actions are only estimated.
+        migration.next_action_ns(id, description).await.map(drop)
     }
 
     /// Whether the target has a schedule with this id that a migration has left there.
@@ -393,8 +427,7 @@ impl Departure {
     }
 
     /// For an abort after the target was opened: pauses the target's schedules, and has the source's go on where those stop.
-    pub(super) async fn take_back_schedules(&self) -> Result<()> {
-        let is_reachable = self.require_same_target().await.is_ok();
+    pub(super) async fn take_back_schedules(&self, is_reachable: bool) -> Result<()> {
         let source = &self.migration.source;
         source
             .for_each_schedule(&|id| self.take_back_schedule(id, is_reachable).boxed())
@@ -423,7 +456,15 @@ impl Departure {
                 own.remaining_actions = own.remaining_actions.min(remaining);
                 next_ns
             }
-            Some(None) => 0,
+            Some(None) => {
+                migration.warn(
+                    KIND,
+                    &id,
+                    "the target has not started it, or it was deleted there. The source skips its actions until now",
+                    "backfill what the target has not done, or delete it",
+                );
+                0
+            }
             None => {
                 migration.warn(
                     KIND,
@@ -437,17 +478,34 @@ impl Departure {
 
         sometimes!("departure: schedule taken back");
         let mut copy = ScheduleCopy {
-            schedule_id: id,
+            schedule_id: id.clone(),
             description: description.encode_to_vec().into(),
             next_action_ns,
             run_id: migration.new_id(),
             ..<_>::default()
         };
         // The last result is read from the target first.
-        if is_answering {
-            migration.add_last_result(&description, &mut copy).await?;
+        if is_answering && let Err(error) = migration.add_last_result(&description, &mut copy).await
+        {
+            let problem = format!("its next workflow gets no last result: {error}");
+            migration.warn(
+                KIND,
+                &id,
+                &problem,
+                "see that the workflow can do without it",
+            );
         }
-        migration.import("", Change::Schedule(copy)).await
+
+        // `--finish` is ruled out by now, and a held schedule cannot be changed. So a refusal must not stop the abort.
+        if let Err(error) = migration.import("", Change::Schedule(copy)).await {
+            let problem = format!(
+                "it takes all actions since the hold, also those that the target has taken: {}",
+                error.refusal()?
+            );
+            let remedy = "terminate the repeated workflows before a worker polls the source";
+            migration.warn(KIND, &id, &problem, remedy);
+        }
+        Ok(())
     }
 
     /// Pauses a schedule at the target as the way in does, and returns its description with the note of that pause.

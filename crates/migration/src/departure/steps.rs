@@ -221,13 +221,14 @@ impl Departure {
 
         let was_open = self.recorded(|record| record.opened_ns != 0);
         if self.phase() == Phase::Open {
+            let is_reachable = self.reaches_same_target().await?;
             self.migration
                 .update(&|record| {
                     record.is_aborting = true;
                     record.pass += 1;
                 })
                 .await?;
-            self.take_back_schedules().await?;
+            self.take_back_schedules(is_reachable).await?;
         }
 
         // The source comes first, since production waits for it. It gets a new pass also if it was aborted before, so that all

@@ -17,7 +17,7 @@ pub(super) type Release = (u32, u32);
 
 const OLDEST: Release = (1, 28);
 /// Temporal calls its import experimental, so a later release gets a warning.
-const NEWEST_TRIED: Release = (1, 33);
+const NEWEST_TRIED: Release = (1, 32);
 
 /// What is known of the target.
 #[derive(Default)]
@@ -167,6 +167,28 @@ impl Departure {
                 }
                 described => return described.map(drop),
             }
+        }
+    }
+
+    /// Whether the namespace into which the open runs were imported can be reached. An abort goes on without one that is gone.
+    ///
+    /// # Errors
+    /// If the target has it under another name than the flags say. Its schedules would go on beside the source's.
+    pub(super) async fn reaches_same_target(&self) -> Result<bool> {
+        let refusal = match self.require_same_target().await {
+            Ok(()) => return Ok(true),
+            Err(Error::Call { .. }) => return Ok(false),
+            Err(refusal) => refusal,
+        };
+
+        let by_id = api::DescribeNamespaceRequest {
+            id: self.recorded(|record| record.target_namespace_id.clone()),
+            ..<_>::default()
+        };
+        let described = self.migration.target.call(&by_id).await.ok();
+        match described.and_then(|described| described.namespace_info) {
+            Some(info) if info.state() == NamespaceState::Registered => Err(refusal),
+            _ => Ok(false),
         }
     }
 
