@@ -27,7 +27,8 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 pub(crate) struct Connections {
     pub(super) source: Target,
     pub(super) target: Target,
-    source_channel: Connection,
+    /// Only `--accept-leftovers` goes on without it. Then this says why it is missing.
+    source_channel: Result<Connection, String>,
     /// Only an abort of the way back goes on without it. Then this says why it is missing.
     target_channel: Result<Connection, String>,
     is_way_back: bool,
@@ -42,10 +43,14 @@ impl Connections {
         let source = Target::second(&flags.of_source()).map_err(MigrateError::SourceConnection)?;
         let target = Target::new(&flags.client.connect, None).map_err(MigrateError::TargetFlags)?;
 
-        let source_channel = source
-            .connect(None)
-            .await
-            .map_err(MigrateError::SourceConnection)?;
+        // A migration must be able to end even if the source is gone.
+        let source_channel = match source.connect(None).await {
+            Ok(channel) => Ok(channel),
+            Err(error) if flags.accept_leftovers => {
+                Err(MigrateError::SourceConnection(error).to_string())
+            }
+            Err(error) => return Err(MigrateError::SourceConnection(error)),
+        };
         let target_channel = target
             .connect(None)
             .await
@@ -83,7 +88,7 @@ impl Connections {
         Ok(Self {
             source,
             target,
-            source_channel,
+            source_channel: Ok(source_channel),
             target_channel,
             is_way_back: true,
             began: Instant::now(),
@@ -97,7 +102,7 @@ impl Connections {
         Ok(Self {
             source: target.clone(),
             target: target.clone(),
-            source_channel: channel.clone(),
+            source_channel: Ok(channel.clone()),
             target_channel: Ok(channel),
             is_way_back: false,
             began: Instant::now(),
@@ -150,13 +155,14 @@ impl Host for Connections {
         path: String,
         request: Request<Frame>,
     ) -> BoxFuture<'_, Result<Bytes, Status>> {
-        let channel = match (side, &self.target_channel) {
-            (Side::Source, _) => &self.source_channel,
-            (Side::Target, Ok(channel)) => channel,
+        let connected = match side {
+            Side::Source => &self.source_channel,
+            Side::Target => &self.target_channel,
+        };
+        let channel = match connected {
+            Ok(channel) => channel,
             // This code is not retried.
-            (Side::Target, Err(reason)) => {
-                return Box::pin(std::future::ready(Err(Status::unknown(reason))));
-            }
+            Err(reason) => return Box::pin(std::future::ready(Err(Status::unknown(reason)))),
         };
         let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let broken = |text: &str| Status::unavailable(format!("the connection broke: {text}"));
