@@ -8,6 +8,7 @@ use mainstay_api::temporal::common::v1::{Callback, callback::Variant};
 use mainstay_api::temporal::enums::v1::CallbackState;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::time::nanos;
+use mainstay_base::features;
 use mainstay_base::sync::lock;
 
 use crate::server::{call, found};
@@ -31,6 +32,10 @@ impl Migration {
         let can_time_out = nanos(info.schedule_to_close_timeout.as_ref()) > 0
             || nanos(info.schedule_to_start_timeout.as_ref()) > 0;
         let keeps_workers = !lock(&self.record).skipped_roots.is_empty();
+        // Until the target is open a copy may be deleted again, and an older target would report that to the receiver.
+        let target_level = lock(&self.target_limits).feature_level;
+        let may_report_deletion =
+            !self.has_target_opened() && target_level < features::COMPLETE_COPIES;
 
         if description.callbacks.is_empty() {
             None
@@ -42,6 +47,8 @@ impl Migration {
             Some(
                 "it has a callback, so it must wait at the source, where the workers of skipped workflows would run it",
             )
+        } else if may_report_deletion {
+            Some("it has a callback, which needs feature level 5 at the target")
         } else {
             None
         }

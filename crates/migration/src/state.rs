@@ -217,6 +217,14 @@ impl Migration {
         lock(&self.record).phase()
     }
 
+    /// Whether the cutover has opened the target to clients and workers.
+    pub(crate) fn has_target_opened(&self) -> bool {
+        matches!(
+            self.phase(),
+            Phase::Open | Phase::Finishing | Phase::Finished
+        )
+    }
+
     /// What the steps have found and done so far.
     #[must_use]
     pub fn report(&self) -> Report {

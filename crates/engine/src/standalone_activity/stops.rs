@@ -3,6 +3,7 @@
 use mainstay_api::log::Reply;
 use mainstay_api::temporal::activity::v1::activity_execution_outcome::Value;
 use mainstay_api::temporal::common::v1::Payloads;
+use mainstay_api::temporal::common::v1::link::Variant as LinkVariant;
 use mainstay_api::temporal::enums::v1::{
     ActivityExecutionStatus as Status, NamespaceState, RetryState,
 };
@@ -153,8 +154,8 @@ fn close_terminated(
 pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, run_id)?;
 
-    // Only callbacks need an outcome. An open run without any is simply erased.
-    if run.is_open() && !run.record.callbacks.is_empty() {
+    // Only callbacks need an outcome. An open run without any is simply erased, and so is a copy, whose original reports.
+    if run.is_open() && !run.record.callbacks.is_empty() && !is_held_copy(tx, &run)? {
         close_terminated(tx, &mut run, "Delete activity execution", "")?;
     }
 
@@ -170,4 +171,25 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> ApplyResult<Repl
         run.erase(tx)?;
     }
     Ok(empty())
+}
+
+/// Whether a run is a migration's copy of an activity that the source is in charge of.
+fn is_held_copy(tx: &Transaction<'_>, run: &ActivityRun) -> ApplyResult<bool> {
+    if !tx.has(features::COMPLETE_COPIES) {
+        return Ok(false);
+    }
+    let namespace = tx.namespace()?;
+    if !namespace.is_held() || namespace.is_held_on_departure() {
+        return Ok(false);
+    }
+
+    // A namespace that was open before its abort also has runs of its own. Those lack the link to an original.
+    let was_never_open = namespace
+        .migration
+        .as_ref()
+        .is_some_and(|migration| migration.opened_ns == 0);
+    let has_original = run.record.links.iter().any(|link| {
+        matches!(&link.variant, Some(LinkVariant::Activity(linked)) if linked.activity_id == run.activity.activity_id)
+    });
+    Ok(was_never_open || has_original)
 }
