@@ -20,7 +20,7 @@ use crate::run_checks::Obstacle;
 use crate::runs::Run;
 use crate::server::{Server, call, found, request, unless};
 use crate::target_limits::{FINISH_UPGRADE, RAISE_SETTING};
-use crate::{Migration, Phase, Result};
+use crate::{Migration, Result};
 
 /// The kind of this module's findings.
 const KIND: &str = "worker deployment";
@@ -99,14 +99,10 @@ impl Migration {
     /// the run would arrive without it.
     pub(crate) async fn copy_deployment_of(&self, run: &Run) -> Result<Option<Obstacle>> {
         let name = &run.info.worker_deployment_name;
-        // Once the target is open, its deployments are its own. A run that was missed finds the copy from the cutover.
-        let is_target_open = matches!(self.phase(), crate::Phase::Open | crate::Phase::Finishing);
-        if name.is_empty() || run.info.versioning_info.is_none() || is_target_open {
+        if name.is_empty() || run.info.versioning_info.is_none() {
             return Ok(None);
         }
-
-        let is_target_open = matches!(self.phase(), Phase::Open | Phase::Finishing);
-        if is_target_open && !self.options.is_dry_run {
+        if self.has_target_opened() {
             return self.check_deployment_has_moved(name).await;
         }
 

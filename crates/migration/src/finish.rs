@@ -38,7 +38,9 @@ enum Visit {
 impl Migration {
     /// Ends all work at the source, except that of the workflows that the user has chosen to skip, and passes on to the
     /// target what has reached only the source. A part that the source refuses is a blocker, and the others are still done.
-    pub(crate) async fn drain_source(&self) -> Result<()> {
+    ///
+    /// Returns whether the runs have ended, so that they need no fence any more.
+    pub(crate) async fn drain_source(&self) -> Result<bool> {
         self.verify_source().await?;
         // A deprecated namespace takes no marker, so the lag of its lists is measured before that.
         self.measure_lag().await?;
@@ -48,7 +50,7 @@ impl Migration {
             self.block_if_failed("--finish cannot begin", RESTORE_ACCESS, tried)?;
             if self.is_blocked() && !self.accepts_leftovers {
                 // The migration can still be aborted. Signals need not wait for that decision.
-                return self.reconcile_runs().await;
+                return self.reconcile_runs().await.map(|()| false);
             }
             self.begin_finishing().await?;
         }
@@ -80,10 +82,25 @@ impl Migration {
         self.block_if_failed("schedules may be missing", RESTORE_ACCESS, checked)?;
 
         self.reconcile_runs().await?;
+        Ok(has_ended)
+    }
 
-        // The skipped workflows stay at the source, and need their activities to run again.
-        if leaves_work && has_ended {
-            self.resume_queues().await?;
+    /// Lifts the fence of the task queues for the skipped workflows, which stay at the source and need their activities.
+    /// Until the source `is_drained`, that would let other runs repeat their work.
+    pub(crate) async fn release_skipped(&self, is_drained: bool) -> Result<()> {
+        if lock(&self.record).skipped_roots.is_empty() {
+            return Ok(());
+        }
+
+        let problem = "the task queues of skipped workflows may keep their rate limit of 0";
+        if is_drained {
+            return self.block_if_failed(problem, RESTORE_ACCESS, self.resume_queues().await);
+        }
+
+        // The migration ends now, and no later step will lift the fence.
+        if self.accepts_leftovers {
+            let remedy = "when the other runs have ended there, restore the limits that the queues' reasons name with `temporal task-queue config set`";
+            self.warn("namespace", &self.options.source, problem, remedy);
         }
         Ok(())
     }

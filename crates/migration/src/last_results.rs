@@ -108,13 +108,20 @@ impl Migration {
         };
 
         // The target has the workflow unless the user has left it out, and its calls do not count against the source's rate.
-        let is_found = self.target.read_last_result(first, copy).await?
-            || self.source.read_last_result(first, copy).await?;
+        if self.target.read_last_result(first, copy).await? {
+            return Ok(());
+        }
+
+        // A damaged run that has closed is left out, and must not stop the migration here either.
+        let is_found = match self.source.read_last_result(first, copy).await {
+            Err(error) if error.is_damage() => false,
+            read => read?,
+        };
         if !is_found {
             self.warn(
                 "schedule",
                 &copy.schedule_id,
-                "its latest workflow is deleted or past its retention, so the next one gets no last result",
+                "its latest workflow is deleted, damaged or past its retention, so the next one gets no last result",
                 "trigger it before the cutover, if its workflows read that result",
             );
         }

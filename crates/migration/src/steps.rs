@@ -271,7 +271,13 @@ impl Migration {
         }
 
         let drained = self.drain_source().await;
-        self.block_if_failed("the source is not drained", RESTORE_ACCESS, drained)?;
+        let is_drained = matches!(drained, Ok(true));
+        self.block_if_failed(
+            "the source is not drained",
+            RESTORE_ACCESS,
+            drained.map(drop),
+        )?;
+        self.release_skipped(is_drained).await?;
         if !self.may_end() {
             return Ok(());
         }
