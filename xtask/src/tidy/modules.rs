@@ -24,7 +24,7 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         name: "engine",
-        order: "repairs → due_timers messages migration reserved_polls → activity_commands commands batch outbound schedule task_queue_config
+        order: "repairs → due_timers messages migration → reserved_polls → activity_commands commands batch outbound schedule task_queue_config
             → workflow standalone_activity → relations nexus → tasks → rules → state → error_codec → error failures note",
         more: &[],
         circles: &[
