@@ -6,7 +6,7 @@ import threading
 import grpc
 import pytest
 from billing import create_endpoint
-from by_hand import ACTIVITIES, decide, events, is_open, refused, signal, start, start_child
+from by_hand import ACTIVITIES, decide, describe, events, is_open, refused, signal, start, start_child
 from clusters import CUTOVER, Command
 from grpc_relay import Call, Forward, Relay, about
 from load import connect
@@ -15,10 +15,12 @@ from support import Server, binary, free_port, succeeds, until
 from support.long_suite import long
 from temporalio.api.operatorservice.v1 import RemoveSearchAttributesRequest
 from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
+from temporalio.api.workflowservice.v1 import ListNexusOperationExecutionsResponse
 from temporals import register
 from way_back import RETENTION, Ends, activity, create_schedule, has_run
 
 FAILURE = {"message": "no", "application_failure_info": {"next_retry_delay": {"seconds": 1_000}}}
+YEARLY = {"interval": [{"interval": {"seconds": 365 * 86_400}}]}
 
 
 def cluster(version: str, *, imports: bool = True) -> bytes:
@@ -106,6 +108,10 @@ async def test_what_cannot_be_carried_blocks(ends: Ends) -> None:
     old.call("UpdateActivityOptions", execution={"workflow_id": "changed"}, id="changed", activity_options={"start_to_close_timeout": {"seconds": 77}},
              update_mask={"paths": ["start_to_close_timeout"]})
     old.schedule_activity("standalone", payloads(1), standalone=True)
+    create_schedule(old, "triggered", "BUFFER_ALL", spec=YEARLY)
+    for _ in range(2):
+        old.call("PatchSchedule", schedule_id="triggered", patch={"trigger_immediately": {}})
+        until(lambda: old.call("DescribeSchedule", schedule_id="triggered").info.recent_actions)
     assert not mainstay("task-queue", "limit", "-t", "limited", "--max-running", "3", "--allow-unknown", "-n", old.namespace, "--address", ends.source.address).returncode
     old.call("UpdateTaskQueueConfig", task_queue="abroad", task_queue_type=ACTIVITIES, update_queue_rate_limit={"rate_limit": {"requests_per_second": 2}})
     start(old, "once paused")
@@ -119,7 +125,7 @@ async def test_what_cannot_be_carried_blocks(ends: Ends) -> None:
     expected = {
         "caller": "Nexus operation", "called": "callback", "skipping": "skips time", "impatient": "schedule-to-start", "paused": "is paused",
         "changed": "--restore-original-options", "standalone": "cannot import", "limited": "limit of running", "abroad": "rate limit",
-        "once paused": "needs Temporal 1.30; leave it out with --closed-since", "tagged": "was removed",
+        "once paused": "needs Temporal 1.30; leave it out with --closed-since", "tagged": "was removed", "triggered": "buffered actions",
     }
     with ends.relay.intercept("DescribeCluster", lambda *_: cluster("1.28.1")):
         for flags in [["--dry-run"], CUTOVER]:
@@ -299,3 +305,119 @@ async def test_a_refused_import_blocks(ends: Ends) -> None:
         signal(ends.mainstay, "order")
     await ends.back("--abort")
     signal(ends.mainstay, "order")
+
+
+@long
+async def test_batch_jobs_and_standalone_nexus_operations_block(ends: Ends) -> None:
+    old = ends.mainstay
+    for index in range(5):
+        start(old, f"order {index}")
+    old.call("StartBatchOperation", job_id="job", reason="why", visibility_query="WorkflowType = 'Any'", signal_operation={"signal": "note"},
+             max_operations_per_second=0.01)
+
+    # A standalone operation needs a setting, so a proxy claims one.
+    def claim_operation(*_: object) -> bytes:
+        return ListNexusOperationExecutionsResponse(operations=[{"operation_id": "charge"}]).SerializeToString()
+
+    with Relay(ends.source) as relay, relay.intercept("ListNexusOperationExecutions", claim_operation):
+        outcome = await Command(relay.address, ends.relay.address, "-n", old.namespace, is_way_back=True)(*CUTOVER, code=1)
+    assert outcome.findings("blockers").keys() == {"job", "charge"} and not ends.relay.count("Import.*")
+
+    old.call("StopBatchOperation", job_id="job", reason="enough")
+    await ends.back("--dry-run")
+
+
+@long
+async def test_a_copy_that_is_not_the_current_run_blocks(ends: Ends) -> None:
+    start(ends.mainstay, "order")
+
+    def claim_other_chain(response: object) -> None:
+        response.workflow_execution_info.first_run_id = "another"
+
+    run_id = describe(ends.mainstay, "order").workflow_execution_info.execution.run_id
+    with ends.relay.rewrite("DescribeWorkflowExecution", claim_other_chain, when=lambda call: not about(run_id)(call)):
+        outcome = await ends.back(*CUTOVER, code=1)
+    assert "not the workflow's current run" in outcome.findings("blockers")["order"] and outcome.report["phase"] == "fenced"
+
+
+@long
+async def test_an_open_run_without_a_history_blocks(ends: Ends) -> None:
+    start(ends.mainstay, "order")
+    with Relay(ends.source) as relay, relay.deny("GetWorkflowExecutionHistory", grpc.StatusCode.NOT_FOUND, "no history"):
+        outcome = await Command(relay.address, ends.target.address, "-n", ends.mainstay.namespace, is_way_back=True)(*CUTOVER, code=1)
+    assert "only 0 of its 2 events" in outcome.findings("blockers")["order"]
+
+
+@long
+async def test_a_refused_schedule_blocks_until_the_target_has_it(ends: Ends) -> None:
+    create_schedule(ends.mainstay, "yearly", spec=YEARLY)
+    with ends.relay.deny("ImportWorkflowExecution", grpc.StatusCode.INVALID_ARGUMENT, "no schedulers"):
+        for flags in [CUTOVER, ["--finish"]]:
+            outcome = await ends.back(*flags, code=1)
+            assert "refuses it: no schedulers" in outcome.findings("blockers")["yearly"] and outcome.report["phase"] == "open"
+
+        create_schedule(ends.temporal, "yearly", spec=YEARLY)
+        outcome = await ends.back("--finish")
+    assert "left as it is" in outcome.findings("warnings")["yearly"] and outcome.report["phase"] == "finished"
+
+
+@long
+async def test_an_unfinished_abort_rules_out_all_else_and_can_be_completed(ends: Ends) -> None:
+    old = ends.mainstay
+    ends.add_attribute("Gone")
+    create_schedule(old, "plain", spec=YEARLY)
+    create_schedule(old, "deleted", spec=YEARLY)
+    workflow = {"workflow_id": "tagged", "workflow_type": {"name": "Any"}, "task_queue": {"name": "tagged"}}
+    old.call("CreateSchedule", schedule_id="tagged", schedule={"spec": YEARLY, "action": {"start_workflow": workflow}},
+             search_attributes={"indexed_fields": {"Gone": {"metadata": {"encoding": b"json/plain"}, "data": b'"a"'}}})
+    new = PlainClient(ends.target, f"{old.namespace}-2")
+    renamed = f"--to-namespace={new.namespace}"
+    await ends.back(*CUTOVER, renamed)
+    new.call("DeleteSchedule", schedule_id="deleted")
+
+    # Without the target's name its schedules would go on beside the source's.
+    outcome = await ends.back("--abort", "--accept-repeats", code=1)
+    assert "Repeat --to and --to-namespace" in outcome.stderr and outcome.report["phase"] == "open"
+
+    with Relay(ends.source) as relay, relay.deny("ImportCopy"):
+        await Command(relay.address, ends.target.address, "-n", old.namespace, is_way_back=True)("--abort", "--accept-repeats", renamed, code=1)
+    for flags in [CUTOVER, ["--finish"]]:
+        assert "an abort has begun" in (await ends.back(*flags, renamed, code=1)).stderr
+
+    # The source no longer takes one of its own schedules.
+    with grpc.insecure_channel(ends.source.address) as channel:
+        OperatorServiceStub(channel).RemoveSearchAttributes(RemoveSearchAttributesRequest(namespace=old.namespace, search_attributes=["Gone"]), timeout=60)
+    outcome = await ends.back("--abort", "--accept-repeats", renamed)
+    warnings = outcome.findings("warnings")
+    assert "all actions since the hold" in warnings["tagged"] and "deleted there" in warnings["deleted"] and "plain" not in warnings
+    assert new.call("DescribeSchedule", schedule_id="plain").schedule.state.paused
+    start(old, "served")
+
+
+@long
+async def test_replace_names_a_run_that_is_listed_late_and_keeps_a_workflows_signal(ends: Ends) -> None:
+    name = f"{ends.mainstay.namespace}-in"
+    temporal = register(ends.target, name)
+    ends.way_in.words[-1] = ends.back.words[-1] = name
+    for workflow in ["early", "late", "signalled"]:
+        start(temporal, workflow)
+    until(lambda: temporal.count("Any") == 3)
+    await ends.way_in(*CUTOVER)
+
+    # The sender is the target's own, so only the receiver's history has the signal.
+    start(temporal, "sender")
+    decide(temporal, "sender", signal_external_workflow_execution={"execution": {"workflow_id": "signalled"}, "signal_name": "paid"})
+    until(lambda: "workflow_execution_signaled" in events(temporal, "signalled"))
+    assert '"sender" has added events' in (await ends.back("--prepare", "--replace", code=1)).findings("blockers")["signalled"]
+    temporal.delete("signalled")
+    until(lambda: not has_run(temporal, "signalled"))
+
+    def leave_out_late(response: object) -> None:
+        listed = [it for it in response.executions if it.execution.workflow_id != "late"]
+        del response.executions[:]
+        response.executions.extend(listed)
+
+    with ends.relay.rewrite("ListWorkflowExecutions", leave_out_late, times=1):
+        outcome = await ends.back("--prepare", "--replace")
+    assert outcome.findings("inTheWay").keys() == {"early", "late"} and outcome.stderr.count("in the way: ") == 2
+    assert not has_run(temporal, "late") and is_open(temporal, "sender")
