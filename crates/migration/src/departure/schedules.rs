@@ -143,7 +143,6 @@ fn scheduler_events(
         task_queue,
         start_to_close_timeout: duration(TASK_TIMEOUT_NS),
         attempt: 1,
-        ..<_>::default()
     };
 
     let event = |event_id, kind: EventType, attributes| HistoryEvent {
