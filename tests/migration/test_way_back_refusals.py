@@ -89,6 +89,8 @@ async def test_a_deprecated_namespace_needs_another_name(ends: Ends) -> None:
     new.delete("parent")
     until(lambda: not has_run(new, "parent"))
     assert "does not have its run" in (await ends.back("--finish", f"--to-namespace={new.namespace}", code=1)).findings("blockers")["parent"]
+    outcome = await ends.back("--finish", "--accept-leftovers", f"--to-namespace={new.namespace}")
+    assert outcome.report["phase"] == "finished" and "does not have its run" in outcome.findings("warnings")["parent"]
 
 
 async def test_what_cannot_be_carried_blocks(ends: Ends) -> None:
@@ -236,6 +238,7 @@ async def test_an_abort_releases_the_source_without_the_target(ends: Ends) -> No
     outcome = await gone("--abort", "--accept-repeats", code=1)
     assert outcome.report["phase"] == "aborted" and "The source serves again" in outcome.stderr
     signal(old, "order")
+    assert "still at the target" in (await gone("--abort", "--accept-leftovers")).findings("warnings")[old.namespace]
     await ends.back("--abort")
 
 

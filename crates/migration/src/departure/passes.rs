@@ -248,7 +248,7 @@ impl Departure {
                 self.block_run(
                     &run,
                     &format!("the target does not have its run {}", run.id.run_id),
-                    "nothing, if it has closed and been deleted there. The phase stays open, which does no harm",
+                    "if it has closed and been deleted there, add --accept-leftovers",
                 );
             }
             Ok(())

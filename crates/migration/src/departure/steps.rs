@@ -10,6 +10,7 @@ use mainstay_api::record::MigrationRecord;
 use mainstay_base::sync::lock;
 
 use super::Departure;
+use crate::leftovers::RESTORE_ACCESS;
 use crate::{Error, Phase, Result};
 
 impl Departure {
@@ -177,6 +178,11 @@ impl Departure {
             .await
     }
 
+    /// Lets [`Self::finish`] and [`Self::abort`] end the way back despite blockers, which become warnings.
+    pub fn accept_leftovers(&mut self) {
+        self.migration.accept_leftovers();
+    }
+
     /// Checks that [`Self::abort`] would begin. Changes nothing.
     ///
     /// # Errors
@@ -248,7 +254,17 @@ impl Departure {
                 "stop the workers there, save what only the target has accepted, and delete its namespace",
             );
         } else if self.recorded(|record| record.is_importing) {
-            self.delete_open_copies().await?;
+            let deleted = self.delete_open_copies().await;
+            if deleted.is_err() && self.migration.accepts_leftovers {
+                // The record keeps saying that there are copies, so that a later abort deletes them.
+                let undone = "the copies of open runs are still at the target";
+                let remedy = "let no worker poll there, and repeat --abort when the target answers";
+                self.migration.block_if_failed(undone, remedy, deleted)?;
+                self.migration.waive_blockers();
+                return Ok(());
+            }
+
+            deleted?;
             self.migration
                 .update(&|record| record.is_importing = false)
                 .await?;
@@ -277,10 +293,16 @@ impl Departure {
         }
 
         self.open().await?;
-        self.check_nothing_left().await?;
-        if self.is_blocked() {
+        let checked = self.check_nothing_left().await;
+        self.migration.block_if_failed(
+            "the target's runs are not checked",
+            RESTORE_ACCESS,
+            checked,
+        )?;
+        if !self.migration.may_end() {
             return Ok(());
         }
+
         self.migration
             .update(&|record| record.set_phase(Phase::Finished))
             .await

@@ -110,6 +110,10 @@ async fn take_steps(
     departures: &mut [Departure],
 ) -> Result<(), StepError> {
     let explain = |error| host.step_error(error);
+    if flags.accept_leftovers {
+        departures.iter_mut().for_each(Departure::accept_leftovers);
+    }
+
     if flags.abort {
         return abort(departures).await.map_err(explain);
     }

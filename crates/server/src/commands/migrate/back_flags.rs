@@ -15,7 +15,7 @@ pub(super) const KEY_VARIABLE: &str = "TEMPORAL_TO_API_KEY";
 #[derive(Debug, Args)]
 #[command(next_help_heading = "The way back")]
 #[command(group = ArgGroup::new("way_back").args(["to", "to_profile"]).multiple(true))]
-#[group(requires = "way_back", conflicts_with_all = ["SourceFlags", "skip", "moved", "accept_leftovers"])]
+#[group(requires = "way_back", conflicts_with_all = ["SourceFlags", "skip", "moved"])]
 pub struct BackFlags {
     /// Moves the namespace from Mainstay to the self-hosted Temporal with this gRPC address.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = NonEmptyStringValueParser::new())]
