@@ -5,6 +5,7 @@ use mainstay_api::log::RunCopy;
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
+use tonic::Code;
 
 use super::cluster::{in_own_namespace, registration};
 use crate::descriptors::METHODS;
@@ -82,4 +83,23 @@ pub(super) async fn copy_as_current(trial: &Trial<'_>, is_current: bool) -> Opti
         &shown["workflow_execution_info"]["execution"],
         &json!({"run_id": current_id}),
     )
+}
+
+/// A dry run asks for the limits of a namespace that does not exist yet.
+pub(super) async fn ask_for_limits(trial: &Trial<'_>, limits_only: bool) -> Option<()> {
+    let request = in_own_namespace(trial, json!({trial.field(): limits_only}));
+    let shown = trial
+        .call_guarded("GetMigration", request, limits_only, Code::NotFound)
+        .await?;
+    trial.expect_presence(&shown, "/limits", limits_only)
+}
+
+/// Only a namespace that is held for its way back can say that no message is on its way.
+pub(super) async fn look_for_message(trial: &Trial<'_>, finds_message: bool) -> Option<()> {
+    let request = json!({trial.field(): finds_message});
+    let refusal = Code::FailedPrecondition;
+    trial
+        .call_guarded("GetMigration", request, !finds_message, refusal)
+        .await
+        .map(drop)
 }

@@ -120,6 +120,8 @@ pub(super) const BOOLEANS: &[Case] = &[
     case!(Cluster, "namespace.NamespaceFilter.include_deleted", cluster::list_deleted),
     case!(Cluster, "workflowservice.GetWorkflowExecutionHistoryRequest.skip_archival", cluster::skip_archival),
     case!(Cluster, "mainstay.log.RunCopy.is_current", migration::copy_as_current),
+    case!(Cluster, "mainstay.admin.GetMigrationRequest.limits_only", migration::ask_for_limits),
+    case!(Cluster, "mainstay.admin.GetMigrationRequest.find_message", migration::look_for_message),
     case!(Cluster, "mainstay.admin.EnforceAccessRequest.enforce", cluster::enforce_access),
     case!(Cluster, "mainstay.admin.EnforceAccessRequest.dry_run", cluster::enforce_access),
     case!(Cluster, "mainstay.admin.ReleaseClusterRequest.dry_run", cluster::release_as_dry_run),
