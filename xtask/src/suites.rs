@@ -192,7 +192,9 @@ pub const SUITES: [Suite; 29] = [
         conformance(server, &[], &["--rest"], counts)
     }),
     Suite::of_server("migration", |server, counts| {
-        pytest(server, &["tests/migration"], counts)
+        // Its tests mostly wait, for lists and for timeouts.
+        let tests = ["tests/migration", "-n", "3", "--dist", "loadfile"];
+        pytest(server, &tests, counts)
     }),
     Suite::of_server("testing", |server, counts| {
         pytest(server, &["tests/testing"], counts)
