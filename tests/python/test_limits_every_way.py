@@ -258,7 +258,7 @@ def test_a_migration_stops_at_an_open_run_above_a_limit_and_keeps_a_closed_one(l
             return mainstay("migrate", "--from", limited.server.address, "--address", target.server.address, "-n", source.namespace, step)
 
         dry_run = migrate("--dry-run")
-        assert "(limit.memoSize.error)" in done(dry_run) + dry_run.stderr
+        assert dry_run.returncode == 1 and "the limit is 2097152 (limit.memoSize.error)" in dry_run.stdout
 
         blocked = migrate("--prepare")
         assert blocked.returncode == 1 and "the limit is 2097152 (limit.memoSize.error)" in blocked.stdout + blocked.stderr

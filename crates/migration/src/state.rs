@@ -112,11 +112,17 @@ impl Migration {
         let stored = unless(
             call!(target, GetMigrationRequest {}).await,
             &[Code::NotFound],
-        )?
-        .unwrap_or_default();
+        );
+        let described = source.namespace_id().await;
+
+        // If both sides fail, the source's error comes first. It tells a user who has given the source's credentials to the
+        // target which flags take them.
+        let stored = match stored {
+            Ok(stored) => stored.unwrap_or_default(),
+            Err(error) => return Err(described.err().unwrap_or(error)),
+        };
 
         // A migration that has begun can be ended without the source. Steps that need it call `verify_source`.
-        let described = source.namespace_id().await;
         let is_source_verified = described.is_ok();
         let source_id = match (described, &stored.migration) {
             (Err(_), Some(record)) => record.source_namespace_id.clone(),
