@@ -18,8 +18,11 @@ async def nothing() -> None:
 class Steps:
     @workflow.run
     async def run(self, activities: int) -> int:
-        results = [await workflow.execute_activity(nothing, start_to_close_timeout=timedelta(minutes=1)) for _ in range(activities)]
-        return len(results)
+        completed = 0
+        for _ in range(activities):
+            await workflow.execute_activity(nothing, start_to_close_timeout=timedelta(minutes=1))
+            completed += 1
+        return completed
 
 
 async def main(addresses: list[str]) -> None:
