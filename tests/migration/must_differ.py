@@ -36,6 +36,8 @@ OF_EACH_SERVER = [
 ]
 
 SHOWN_DIFFERENTLY = [
+    Reason(r"workflow\.workflow_extended_info\.original_start_time", "For a reset run Mainstay shows the time of the reset, as its releases did.",
+           lambda it: it.id.startswith("reset/") and it.after > it.before),
     Reason(r"workflow row\.(start|execution|close)_time", "Temporal's SQL stores keep microseconds.", lambda it: abs(it.after - it.before) < 1_000),
     Reason(r"workflow row\.state_transition_count", "Temporal's row stays as it was at the close, before callbacks were delivered.",
            lambda it: 0 < it.before < it.after),

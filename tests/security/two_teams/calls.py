@@ -290,7 +290,7 @@ class Calls:
             # The namespace.
             "AddSearchAttributes": {"search_attributes": {"New": "INDEXED_VALUE_TYPE_KEYWORD"}},
             "CreateKey": {"name": "new", "grants": [f"{BILLING}:read"], "ttl_s": 60},
-            "ImportCopy": {**namespace_id, "copy": {"removed_run_id": execution["run_id"]}},
+            "ImportCopy": {**namespace_id, "deployment": None, "copy": {"removed_run_id": execution["run_id"]}},
             "ImportWorkflow": {"workflow_id": "imported", "history": self._planted.importable_history, "terminate_running": True},
             "PutMigration": {**namespace_id, "migration": {"phase": "PHASE_COPYING", "source_namespace_id": str(uuid.uuid4())}},
             "RegisterNamespace": {"workflow_execution_retention_period": f"{DAY_S}s"},

@@ -22,7 +22,7 @@ use mainstay_base::{RunId, Timestamp};
 
 use crate::Context;
 use crate::nexus::describe::{callback_info, operation_info};
-use crate::state::convert::{deadline, least, time, time_ns};
+use crate::state::convert::{deadline, least, time};
 use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::search_attributes;
@@ -73,8 +73,7 @@ pub fn describe_archived(
     }
 
     // The transaction has no current time, so a run's own clock is shown as it stood at the close.
-    let first_event_ns = time_ns(first.event_time.as_ref());
-    let mut extended_info = describe::extended_info(&tx, &run, first_event_ns)?;
+    let mut extended_info = describe::extended_info(&tx, &run)?;
     if let Some(skipping) = &mut extended_info.time_skipping_info {
         skipping.current_time = time(run.record.close_ns);
     }

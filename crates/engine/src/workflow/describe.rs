@@ -86,7 +86,7 @@ const NO_VERSION: &str = "__unversioned__";
 /// Builds the description of a run, with all that is pending in it. An empty `run_id` means the current run.
 fn response(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<DescribeWorkflowExecutionResponse> {
     let run = Run::load(tx, run_id)?;
-    let started = lifecycle::started_event(tx, &run)?;
+    let started = lifecycle::started_attributes(tx, &run)?;
 
     let mut pending_activities = Vec::new();
     for activity in tx.scan_records::<ActivityRecord>(Table::Activity, run.id)? {
@@ -95,12 +95,12 @@ fn response(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<DescribeWorkflowE
     let children = tx.scan_records::<ChildRecord>(Table::Child, run.id)?;
 
     Ok(DescribeWorkflowExecutionResponse {
-        execution_config: Some(execution_config(tx, &run, &started.attributes)),
+        execution_config: Some(execution_config(tx, &run, &started)),
         workflow_execution_info: Some(execution_info(tx, &run)),
         pending_activities,
         pending_children: children.into_iter().map(child_info).collect(),
         pending_workflow_task: run.record.workflow_task.as_ref().map(task_info),
-        workflow_extended_info: Some(extended_info(tx, &run, started.time_ns)?),
+        workflow_extended_info: Some(extended_info(tx, &run)?),
         pending_nexus_operations: in_workflow::all(tx, &run)?
             .into_iter()
             .map(operation_info)
@@ -367,11 +367,10 @@ pub(super) fn child_info(child: ChildRecord) -> PendingChildExecutionInfo {
 }
 
 /// The extended part of a description: the run's deadlines, reset, pause and time skipping, and the request ids that
-/// are attached to it. `first_event_ns` is the time of its first event.
+/// are attached to it.
 pub(super) fn extended_info(
     tx: &Transaction<'_>,
     run: &Run,
-    first_event_ns: i64,
 ) -> Result<WorkflowExecutionExtendedInfo, Fault> {
     let record = &run.record;
     Ok(WorkflowExecutionExtendedInfo {
@@ -380,7 +379,7 @@ pub(super) fn extended_info(
         run_expiration_time: time(record.run_deadline_ns).or(Some(NEVER)),
         cancel_requested: record.cancel_requested,
         last_reset_time: time(record.last_reset_ns),
-        original_start_time: time(first_event_ns),
+        original_start_time: time(record.start_ns),
         reset_run_id: run.details(tx).reset_run_id.clone(),
         request_id_infos: update_request_ids(tx, run)?
             .into_iter()

@@ -485,18 +485,6 @@ pub(crate) fn started_attributes(
     tx: &Transaction<'_>,
     run: &Run,
 ) -> ApplyResult<StartedAttributes> {
-    Ok(started_event(tx, run)?.attributes)
-}
-
-/// A WorkflowExecutionStarted event.
-pub(crate) struct StartedEvent {
-    /// After a reset it is earlier than the run's start.
-    pub(crate) time_ns: i64,
-    pub(crate) attributes: StartedAttributes,
-}
-
-/// Like [`started_attributes`], with the time of the event.
-pub(crate) fn started_event(tx: &Transaction<'_>, run: &Run) -> ApplyResult<StartedEvent> {
     let fault = |what: &str| Fault(format!("run {}: {what}", run.id));
 
     let row = numbered(Table::History, run.id, 1);
@@ -512,10 +500,7 @@ pub(crate) fn started_event(tx: &Transaction<'_>, run: &Run) -> ApplyResult<Star
 
     let event = tx.decode_event(Table::History, first)?;
     match event.attributes {
-        Some(Attributes::WorkflowExecutionStartedEventAttributes(attributes)) => Ok(StartedEvent {
-            time_ns: time_ns(event.event_time.as_ref()),
-            attributes,
-        }),
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(attributes)) => Ok(attributes),
         _ => Err(fault("its history does not begin with a Started event").into()),
     }
 }
