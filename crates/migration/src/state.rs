@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::join;
 use mainstay_api::admin::{
     GetMigrationRequest, ImportCopyRequest, MigrationLimits, PutMigrationRequest,
 };
@@ -109,11 +110,10 @@ impl Migration {
             Duration::ZERO,
         );
 
-        let stored = unless(
-            call!(target, GetMigrationRequest {}).await,
-            &[Code::NotFound],
-        );
-        let described = source.namespace_id().await;
+        // Both sides are asked at once, or the user would wait twice for the retries if neither can be reached.
+        let (stored, described) =
+            join(call!(target, GetMigrationRequest {}), source.namespace_id()).await;
+        let stored = unless(stored, &[Code::NotFound]);
 
         // If both sides fail, the source's error comes first. It tells a user who has given the source's credentials to the
         // target which flags take them.
