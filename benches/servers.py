@@ -14,7 +14,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
-from support import free_port
+from support.ports import dev_cluster_port, free_port
 
 STARTS_WITHIN_S = 60.0
 ENDS_WITHIN_S = 15.0
@@ -110,19 +110,11 @@ def listens(port: int) -> bool:
     return port in listening()
 
 
-def free_ports(count: int) -> int:
-    """The first of some ports in a row that nobody listens on."""
-    taken = listening()
-    while True:
-        first = free_port()
-        if taken.isdisjoint(range(first, first + count)):
-            return first
-
-
 @contextmanager
 def mainstay(binary: Path, nodes: int, data: Path, *, with_metrics: bool = False) -> Iterator[Subject]:
     """The data are in the directory `mainstay` of `data`."""
-    log, port = data / "mainstay.log", free_ports(401)
+    log = data / "mainstay.log"
+    port = dev_cluster_port(nodes)
     command: list[str | Path]
     if nodes == 1:
         command = [binary, "server", "start", "--data-dir", data / "mainstay", "--listen", f"127.0.0.1:{port}", "--log-level", "error"]

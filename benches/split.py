@@ -16,7 +16,8 @@ from pathlib import Path
 
 from backups import fill
 from load import machine
-from servers import Subject, cpu_and_memory, free_ports, listens, running, say, until
+from servers import Subject, cpu_and_memory, listens, running, say, until
+from support import free_port
 
 DONE_WITHIN_S = 1800
 
@@ -41,7 +42,7 @@ def main() -> None:
     parser.add_argument("--server", type=Path, required=True, help="the binary of Mainstay")
     parser.add_argument("--mib", type=int, default=4300, help="of inputs")
     parser.add_argument("--payload", type=int, default=65_536, help="bytes of each input")
-    given, port = parser.parse_args(), free_ports(1)
+    given, port = parser.parse_args(), free_port()
     print(machine(), flush=True)
     with tempfile.TemporaryDirectory(prefix="mainstay-split-") as scratch:
         log, address = Path(scratch) / "log", f"127.0.0.1:{port}"

@@ -22,7 +22,8 @@ import grpc
 from backups import fill
 from calls import Server
 from load import machine
-from servers import Subject, free_ports, listens, running, say, until
+from servers import Subject, listens, running, say, until
+from support import free_port
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionRequest
 
@@ -45,7 +46,7 @@ class Node:
 
 
 def start_nodes(server: Path, scratch: Path, stack: ExitStack) -> list[Node]:
-    port = free_ports(2 * NODES)
+    port = free_port(range(2 * NODES))
     peers = [f"127.0.0.1:{port + NODES + number}" for number in range(NODES)]
 
     nodes = []
