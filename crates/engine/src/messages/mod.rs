@@ -13,6 +13,8 @@
 //! outlive the entities that they are about and end with the source's low-water mark. They are kept by source slot: a shard that is split
 //! copies them to both halves, where those of the other half's entities are never asked for and end the same way.
 //!
+//! **Without an outcome.** Two of the three messages of a child need none, since their receiver's rows show that they were executed. See [`consumed`].
+//!
 //! **A wrong mark.** The answer to such a late copy is an outcome of its own, *below the mark*. If the source still holds the message
 //! when it applies that answer, the mark was wrong, and nothing says whether the message was executed. It is sent again under a new
 //! id then. The receiver knows a repetition by the request id or the run that the message names, as after the loss of a majority.
@@ -24,6 +26,7 @@
 //! the outcome is in `relations` and `schedule`.
 
 pub(crate) mod child;
+mod consumed;
 mod external;
 
 use std::collections::BTreeMap;
@@ -66,26 +69,20 @@ pub(crate) fn deliver(
     let mut unexecuted: BTreeMap<EntityKey, BTreeMap<MessageId, usize>> = BTreeMap::new();
     for (position, message) in command.messages.iter().enumerate() {
         let id = id(message.source_slot, message.sequence)?;
-        let low_water_mark = marks
-            .get(&id.source_slot)
-            .copied()
-            .unwrap_or(0)
-            .max(tx.low_water_mark(id.source_slot)?);
-        if id.sequence < low_water_mark {
-            sometimes!("messages: late copy below its low-water mark");
-            if tx.has(features::BELOW_MARK_OUTCOME) {
-                outcomes[position] = below_mark();
-            }
-        } else if let Some(outcome) = tx.outcome(id)? {
-            sometimes!("messages: redelivery answered with the recorded outcome");
+
+        // The look-up is put off for a message that may not need it.
+        if !consumed::is_candidate(tx, message)
+            && let Some(outcome) = outcome_of_repetition(tx, &marks, id)?
+        {
             outcomes[position] = outcome;
-        } else {
-            let entity = EntityKey {
-                namespace_id: message.namespace_id.clone(),
-                workflow_id: message.workflow_id.clone(),
-            };
-            unexecuted.entry(entity).or_default().insert(id, position);
+            continue;
         }
+
+        let entity = EntityKey {
+            namespace_id: message.namespace_id.clone(),
+            workflow_id: message.workflow_id.clone(),
+        };
+        unexecuted.entry(entity).or_default().insert(id, position);
     }
 
     // Execute them, one receiver at a time.
@@ -95,6 +92,7 @@ pub(crate) fn deliver(
         .min()
         .copied();
     let entry_limits = tx.context.limits;
+    let mut consumed = Vec::new();
     for (entity, messages) in unexecuted {
         tx.context.limits = receiver_limits(command, &entity.namespace_id, entry_limits);
         tx.switch(entity);
@@ -112,12 +110,21 @@ pub(crate) fn deliver(
         }
 
         for (id, position) in messages {
-            let outcome = receive(tx, &command.messages[position])?;
-            // This informs the simulator's checks, and does nothing in production.
-            mark::tell(|| Fact::Delivered {
-                slot: id.source_slot,
-                sequence: id.sequence,
-            });
+            let message = &command.messages[position];
+            if consumed::is_candidate(tx, message) {
+                if consumed::try_execute(tx, message)? {
+                    tell_delivered(id);
+                    consumed.push(id.sequence);
+                    continue;
+                }
+                if let Some(outcome) = outcome_of_repetition(tx, &marks, id)? {
+                    outcomes[position] = outcome;
+                    continue;
+                }
+            }
+
+            let outcome = receive(tx, message)?;
+            tell_delivered(id);
             tx.put_outcome(id, outcome.clone());
             outcomes[position] = outcome;
         }
@@ -133,8 +140,42 @@ pub(crate) fn deliver(
         "an outcome is found by the place of its message"
     );
     Ok(reply_of(reply::Reply::MessageOutcomes(
-        log::MessageOutcomes { outcomes },
+        log::MessageOutcomes { outcomes, consumed },
     )))
+}
+
+/// The answer to a message that has an outcome here, or is below its low-water mark. `None` for any other message.
+/// `marks` are those that this entry has raised.
+fn outcome_of_repetition(
+    tx: &Transaction<'_>,
+    marks: &BTreeMap<u16, u64>,
+    id: MessageId,
+) -> ApplyResult<Option<MessageOutcome>> {
+    let raised_mark = marks.get(&id.source_slot).copied().unwrap_or(0);
+    let low_water_mark = raised_mark.max(tx.low_water_mark(id.source_slot)?);
+    if id.sequence < low_water_mark {
+        sometimes!("messages: late copy below its low-water mark");
+        return Ok(Some(if tx.has(features::BELOW_MARK_OUTCOME) {
+            below_mark()
+        } else {
+            done()
+        }));
+    }
+
+    let outcome = tx.outcome(id)?;
+    sometimes!(
+        outcome.is_some(),
+        "messages: redelivery answered with the recorded outcome"
+    );
+    Ok(outcome)
+}
+
+/// Informs the simulator's checks, and does nothing in production.
+fn tell_delivered(id: MessageId) {
+    mark::tell(|| Fact::Delivered {
+        slot: id.source_slot,
+        sequence: id.sequence,
+    });
 }
 
 /// The limits under which a delivery's messages to one namespace are executed.
@@ -170,7 +211,7 @@ fn raise_low_water_marks(
 fn receive(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<MessageOutcome> {
     let outcome = match &message.body {
         Some(Body::StartChild(start)) => child::start(tx, message, start),
-        Some(Body::ReleaseChild(release)) => child::release(tx, release),
+        Some(Body::ReleaseChild(release)) => child::release(tx, release).map(|_| done()),
         Some(Body::CloseChild(close)) => child::parent_closed(tx, message, close),
         Some(Body::ChildClosed(closed)) => children::closed(tx, message, closed),
         Some(Body::SignalExternal(signal)) => self::external::signal(tx, message, signal),

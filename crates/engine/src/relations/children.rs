@@ -421,6 +421,27 @@ fn record_failed_start(
     forget(tx, run, child);
 }
 
+/// Handles the usual case of [`closed`]: the parent run is open, and has recorded the child's start and not yet its close.
+/// In any other case it returns false, and changes nothing.
+pub(crate) fn close_if_awaited(
+    tx: &mut Transaction<'_>,
+    message: &EntityMessage,
+    closed: &ChildClosed,
+) -> ApplyResult<bool> {
+    let Some(run) = find_run(tx, &closed.parent_run_id)?.filter(Run::is_open) else {
+        return Ok(false);
+    };
+    let Some(child) = get(tx, &run, message.initiated_event_id)? else {
+        return Ok(false);
+    };
+    if child.run_id.is_empty() || !is_sender(&run, &child, message, closed) {
+        return Ok(false);
+    }
+
+    record_close(tx, run, child, closed)?;
+    Ok(true)
+}
+
 /// Handles a `ChildClosed` message, in the parent's run and in each run that a reset has made of it.
 ///
 /// It follows two chains. The first leads forward from the parent, to the run that this was last reset to, and so on. That misses a run if

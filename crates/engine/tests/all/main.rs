@@ -6,6 +6,7 @@
 mod support;
 
 mod bounded;
+mod consumed_messages;
 mod golden;
 mod ids;
 mod imports;
