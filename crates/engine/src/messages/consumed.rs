@@ -16,6 +16,7 @@ use mainstay_base::{Knob, features, sometimes};
 
 use super::child;
 use crate::relations::children;
+use crate::relations::loaded_parent::LoadedParent;
 use crate::state::transaction::Transaction;
 use crate::{ApplyResult, Stop};
 
@@ -34,10 +35,17 @@ pub(super) fn is_candidate(tx: &Transaction<'_>, message: &EntityMessage) -> boo
 }
 
 /// Executes a message if its receiver still has what it consumes, and returns whether it did. Otherwise it changes nothing.
-pub(super) fn try_execute(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<bool> {
+pub(super) fn try_execute(
+    tx: &mut Transaction<'_>,
+    parent: &mut LoadedParent,
+    message: &EntityMessage,
+) -> ApplyResult<bool> {
     let executed = match &message.body {
-        Some(Body::ReleaseChild(release)) => child::release(tx, release),
-        Some(Body::ChildClosed(closed)) => children::close_if_awaited(tx, message, closed),
+        Some(Body::ReleaseChild(release)) => {
+            parent.save(tx);
+            child::release(tx, release)
+        }
+        Some(Body::ChildClosed(closed)) => children::close_if_awaited(tx, parent, message, closed),
         _ => Ok(false),
     };
 

@@ -36,6 +36,7 @@ use mainstay_api::record::{EntityMessage, MessageOutcome, entity_message::Body};
 use mainstay_base::mark::{self, Fact};
 use mainstay_base::{Limits, features, sometimes};
 
+use crate::relations::loaded_parent::LoadedParent;
 use crate::relations::{self, children};
 use crate::state::outbox::{below_mark, done, is_below_mark};
 use crate::state::store::{EntityKey, MessageId};
@@ -109,10 +110,11 @@ pub(crate) fn deliver(
             continue;
         }
 
+        let mut parent = LoadedParent::default();
         for (id, position) in messages {
             let message = &command.messages[position];
             if consumed::is_candidate(tx, message) {
-                if consumed::try_execute(tx, message)? {
+                if consumed::try_execute(tx, &mut parent, message)? {
                     tell_delivered(id);
                     consumed.push(id.sequence);
                     continue;
@@ -123,11 +125,13 @@ pub(crate) fn deliver(
                 }
             }
 
+            parent.save(tx);
             let outcome = receive(tx, message)?;
             tell_delivered(id);
             tx.put_outcome(id, outcome.clone());
             outcomes[position] = outcome;
         }
+        parent.save(tx);
 
         // These two steps end every command, but work only on the transaction's current entity.
         early_limits::end_oversized(tx)?;
@@ -257,10 +261,12 @@ pub(crate) fn acknowledge(
 
     for (source, messages) in by_sender {
         tx.switch(source);
+        let mut parent = LoadedParent::default();
         for (id, (message, outcome)) in messages {
             // The receiver has dropped the message as a late copy of an acknowledged one. It is still in the outbox,
             // so it may never have been executed.
             if is_below_mark(&outcome) {
+                parent.save(tx);
                 send_again(tx, id, message)?;
                 continue;
             }
@@ -271,8 +277,9 @@ pub(crate) fn acknowledge(
                 sequence: id.sequence,
             });
             tx.remove_message(id);
-            settle(tx, &message, &outcome)?;
+            settle(tx, &mut parent, &message, &outcome)?;
         }
+        parent.save(tx);
 
         // These two steps end every command, but work only on the transaction's current entity.
         early_limits::end_oversized(tx)?;
@@ -315,6 +322,7 @@ fn send_again(
 /// Gives the outcome of a message to its sender. A refusal is ignored, so that it does not stop the rest of the batch.
 fn settle(
     tx: &mut Transaction<'_>,
+    parent: &mut LoadedParent,
     message: &EntityMessage,
     outcome: &MessageOutcome,
 ) -> ApplyResult<()> {
@@ -322,8 +330,15 @@ fn settle(
         return Ok(());
     };
 
+    // All other handlers load the sender by themselves.
+    if !matches!(message.body, Some(Body::StartChild(_))) {
+        parent.save(tx);
+    }
+
     let settled = match &message.body {
-        Some(Body::StartChild(start)) => children::start_answered(tx, message, start, outcome),
+        Some(Body::StartChild(start)) => {
+            children::start_answered(tx, parent, message, start, outcome)
+        }
         Some(Body::WithdrawStart(withdrawn)) => {
             children::withdrawal_answered(tx, message, withdrawn, outcome);
             Ok(())

@@ -30,6 +30,7 @@ use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_base::{RunId, features, sometimes};
 
 use crate::ApplyResult;
+use crate::relations::loaded_parent::LoadedParent;
 use crate::state::convert::or_default;
 use crate::state::event::Attributes;
 use crate::state::inherited_version::{self, OfChild};
@@ -202,11 +203,12 @@ pub(crate) fn start_of(
 /// is then *released*: it is told that it may run its first workflow task.
 pub(crate) fn start_answered(
     tx: &mut Transaction<'_>,
+    parent: &mut LoadedParent,
     message: &EntityMessage,
     start: &StartChild,
     outcome: &Outcome,
 ) -> ApplyResult<()> {
-    let Some(mut run) = open_run(tx, &message.source_run_id)? else {
+    let Some(run) = parent.load(tx, &message.source_run_id)? else {
         // The parent has closed, which withdrew all starts but those of abandoned children. Such a child still waits for its release.
         if let Outcome::ChildStarted(started) = outcome
             && tx.has(features::MESSAGES_OUTLIVE_RUNS)
@@ -218,7 +220,7 @@ pub(crate) fn start_answered(
     };
 
     // If the child's close overtook this answer, the parent has recorded both and removed the row.
-    let Some(mut child) = get(tx, &run, message.initiated_event_id)? else {
+    let Some(mut child) = get(tx, run, message.initiated_event_id)? else {
         return Ok(());
     };
 
@@ -226,26 +228,24 @@ pub(crate) fn start_answered(
     if is_start_recorded {
         // A repair tried to start a lost child again under its old run id, and failed. For its parent, that child has ended.
         if matches!(outcome, Outcome::StartFailed(_)) && start.run_id == child.run_id {
-            record_lost(tx, run, child)?;
+            parent.transition(tx, |tx, run| add_close(tx, run, &child, &lost(&child)))?;
         }
         return Ok(());
     }
 
     match outcome {
-        Outcome::ChildStarted(started) => {
-            record_start(tx, &mut run, &mut child, start, &started.run_id);
+        Outcome::ChildStarted(started) => parent.transition(tx, |tx, run| {
+            record_start(tx, run, &mut child, start, &started.run_id);
             send_follow_up(tx, message, release(&started.run_id));
-        }
-        Outcome::StartFailed(cause) => {
+            Ok(())
+        }),
+        Outcome::StartFailed(cause) => parent.transition(tx, |tx, run| {
             sometimes!("child: start failed");
-            record_failed_start(tx, &mut run, &child, start, *cause);
-        }
-        _ => return Ok(()),
+            record_failed_start(tx, run, &child, start, *cause);
+            Ok(())
+        }),
+        _ => Ok(()),
     }
-
-    workflow_task::wake(tx, &mut run)?;
-    run.save(tx);
-    Ok(())
 }
 
 /// The message that lets a started child have its first workflow task.
@@ -282,14 +282,13 @@ pub(crate) fn renumber(
     Ok(())
 }
 
-/// Records a child that no longer exists as terminated, so that its parent does not wait for ever.
-fn record_lost(tx: &mut Transaction<'_>, run: Run, child: ChildRecord) -> ApplyResult<()> {
-    let closed = ChildClosed {
+/// The close of a child that no longer exists. It counts as terminated, so that its parent does not wait for ever.
+fn lost(child: &ChildRecord) -> ChildClosed {
+    ChildClosed {
         run_id: child.run_id.clone(),
         close: Some(Close::Terminated(Default::default())),
         ..ChildClosed::default()
-    };
-    record_close(tx, run, child, &closed)
+    }
 }
 
 /// Asks a started child to take `run` for its parent and to report its close there. An import and a repair need this.
@@ -319,7 +318,10 @@ pub(crate) fn ask_answered(
         return Ok(());
     };
     match get(tx, &run, message.initiated_event_id)? {
-        Some(child) => record_lost(tx, run, child),
+        Some(child) => {
+            let closed = lost(&child);
+            record_close(tx, run, child, &closed)
+        }
         None => Ok(()),
     }
 }
@@ -425,20 +427,21 @@ fn record_failed_start(
 /// In any other case it returns false, and changes nothing.
 pub(crate) fn close_if_awaited(
     tx: &mut Transaction<'_>,
+    parent: &mut LoadedParent,
     message: &EntityMessage,
     closed: &ChildClosed,
 ) -> ApplyResult<bool> {
-    let Some(run) = find_run(tx, &closed.parent_run_id)?.filter(Run::is_open) else {
+    let Some(run) = parent.load(tx, &closed.parent_run_id)? else {
         return Ok(false);
     };
-    let Some(child) = get(tx, &run, message.initiated_event_id)? else {
+    let Some(child) = get(tx, run, message.initiated_event_id)? else {
         return Ok(false);
     };
-    if child.run_id.is_empty() || !is_sender(&run, &child, message, closed) {
+    if child.run_id.is_empty() || !is_sender(run, &child, message, closed) {
         return Ok(false);
     }
 
-    record_close(tx, run, child, closed)?;
+    parent.transition(tx, |tx, run| add_close(tx, run, &child, closed))?;
     Ok(true)
 }
 
@@ -551,14 +554,24 @@ fn record_close(
         }
     }
 
-    let namespace = tx.namespace()?.name.clone();
-    if let Some(attributes) = close_event(&namespace, &tx.entity.namespace_id, &child, closed) {
-        run.add(tx, attributes);
-    }
-    forget(tx, &mut run, &child);
-
+    add_close(tx, &mut run, &child, closed)?;
     workflow_task::wake(tx, &mut run)?;
     run.save(tx);
+    Ok(())
+}
+
+/// Adds the event of a child's close to its parent, and removes the child.
+fn add_close(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    child: &ChildRecord,
+    closed: &ChildClosed,
+) -> ApplyResult<()> {
+    let namespace = tx.namespace()?;
+    if let Some(attributes) = close_event(&namespace.name, &tx.entity.namespace_id, child, closed) {
+        run.add(tx, attributes);
+    }
+    forget(tx, run, child);
     Ok(())
 }
 

@@ -11,6 +11,7 @@ mod golden;
 mod ids;
 mod imports;
 mod limits;
+mod loaded_parent;
 mod orders;
 mod principals;
 mod property;
