@@ -1,13 +1,13 @@
 //! What the server and `mainstay migrate --to` agree on.
 
 use crate::record::migration_record::Phase;
-use crate::record::{MigrationRecord, NamespaceRecord};
+use crate::record::{DepartureRecord, MigrationRecord, NamespaceRecord};
 
 impl NamespaceRecord {
     /// The record of its way back to Temporal, if one has begun.
     #[must_use]
-    pub fn departure(&self) -> Option<&MigrationRecord> {
-        self.migration.as_ref()?.departure.as_deref()
+    pub fn departure(&self) -> Option<&DepartureRecord> {
+        self.migration.as_ref()?.departure.as_ref()
     }
 
     /// Whether nothing may run in it, since it is being copied to Temporal, or is in that server's charge.
@@ -23,14 +23,6 @@ impl NamespaceRecord {
 }
 
 impl MigrationRecord {
-    /// Whether it has a field that only the way back sets.
-    #[must_use]
-    pub fn knows_departures(&self) -> bool {
-        let has_flag =
-            self.has_deleted || self.is_importing || self.has_started_schedules || self.is_aborting;
-        self.departure.is_some() || !self.target_namespace_id.is_empty() || has_flag
-    }
-
     /// Why the way in must take no further step, if the namespace's way back rules that out. Its `--finish` would terminate
     /// the copies, and its `--abort` would put a server in charge whose runs are gone. The text follows the namespace's name.
     #[must_use]

@@ -142,7 +142,7 @@ impl Migration {
         let callers =
             unless(self.source.call(&request).await, &NOT_MAINSTAY)?.filter(|callers| !callers.all);
 
-        if self.is_departure && callers.is_some() {
+        if self.is_departure() && callers.is_some() {
             let problem = "only some namespaces may call it, and Temporal lets all";
             self.warn(
                 KIND,

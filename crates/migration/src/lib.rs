@@ -45,6 +45,7 @@ mod scheduler_callbacks;
 mod schedules;
 mod server;
 mod settings;
+mod shared_fields;
 mod state;
 mod steps;
 mod switches;

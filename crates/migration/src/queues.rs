@@ -23,6 +23,7 @@ use prost::Message;
 use tonic::Code;
 
 use crate::server::{CONCURRENCY, Server, call, for_each, request, unless};
+use crate::shared_fields::shared_fields;
 use crate::{Migration, Progress, Result};
 
 /// The migration pauses a queue by a rate limit of zero. The reason of that limit is this prefix, the
@@ -185,7 +186,9 @@ impl Migration {
     /// pauses their activities at the source. Those for which the record has no room cause a warning.
     pub(crate) async fn note_queues(&self, mut names: BTreeSet<String>) -> Result<()> {
         names.retain(|name| {
-            !name.is_empty() && lock(&self.record).task_queues.binary_search(name).is_err()
+            let mut record = lock(&self.record);
+            let known = shared_fields(&mut record).task_queues;
+            !name.is_empty() && known.binary_search(name).is_err()
         });
         if names.is_empty() {
             return Ok(());
@@ -193,19 +196,21 @@ impl Migration {
 
         self.update(&|record| {
             for name in &names {
-                let Err(at) = record.task_queues.binary_search(name) else {
+                let record_bytes = record.encoded_len();
+                let known = shared_fields(record).task_queues;
+                let Err(at) = known.binary_search(name) else {
                     continue;
                 };
 
                 // The other half of the record is for skipped workflows.
-                let has_room = record.task_queues.len() < QUEUES_MAX
-                    && record.encoded_len() + name.len() <= MIGRATION_SIZE_MAX / 2;
+                let has_room =
+                    known.len() < QUEUES_MAX && record_bytes + name.len() <= MIGRATION_SIZE_MAX / 2;
                 if has_room {
-                    record.task_queues.insert(at, name.clone());
+                    known.insert(at, name.clone());
                 } else {
                     let problem = format!(
                         "only its first {} task queues are fenced, and have their limits copied",
-                        record.task_queues.len()
+                        known.len()
                     );
                     self.warn(
                         "namespace",
@@ -224,7 +229,7 @@ impl Migration {
         &'a self,
         work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
     ) -> Result<()> {
-        let names = lock(&self.record).task_queues.clone();
+        let names = shared_fields(&mut lock(&self.record)).task_queues.clone();
         for_each(stream::iter(names).map(Ok).boxed(), work).await
     }
 
@@ -390,7 +395,7 @@ impl Migration {
     /// # Errors
     /// If a call fails.
     pub async fn name_pollers(&self) -> Result<()> {
-        let opened_ns = lock(&self.record).opened_ns;
+        let opened_ns = shared_fields(&mut lock(&self.record)).opened_ns;
         let warn_of_pollers = |name: String| async move {
             for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
                 for poller in self.source.describe_queue(&name, kind).await?.pollers {

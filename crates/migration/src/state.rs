@@ -20,6 +20,7 @@ use mainstay_runtime::Quota;
 use tonic::Code;
 
 use crate::server::{Server, call, unless};
+use crate::shared_fields::shared_fields;
 use crate::{Error, Finding, Host, Phase, Report, Result, Side};
 
 /// Half of it is for the encoded histories that are copied at a time.
@@ -54,8 +55,6 @@ pub struct Migration {
     pub(crate) target: Server,
     /// The id of the namespace at the source.
     pub(crate) source_id: String,
-    /// Whether this is a part of the way back, whose record the source keeps.
-    pub(crate) is_departure: bool,
     /// Whether the source has confirmed `source_id`. If not, that is what the record says.
     is_source_verified: bool,
     /// The id of the namespace at the target. Empty while it does not exist.
@@ -74,7 +73,8 @@ pub struct Migration {
     pub(crate) list_lag: Mutex<Option<Duration>>,
     /// Whether the source has failed to count runs, after which it is not asked again.
     pub(crate) has_count_failed: AtomicBool,
-    /// The cached record of the target. Change it only with [`Self::update`].
+    /// The cached record. Change it only with [`Self::update`]. On the way back it has only its `departure`, and on the way in
+    /// all but that.
     pub(crate) record: Mutex<MigrationRecord>,
     pub(crate) report: Mutex<Report>,
     /// What the target accepts, as it said at the start of this pass.
@@ -145,11 +145,13 @@ impl Migration {
             )));
         }
 
-        let record = stored.migration.unwrap_or(MigrationRecord {
+        let mut record = stored.migration.unwrap_or(MigrationRecord {
             source_namespace_id: source_id.clone(),
             ..<_>::default()
         });
         check_source(&options, &record.source_namespace_id, &source_id)?;
+        // The server keeps the record of an aborted way back by itself.
+        record.departure = None;
 
         Ok(Self {
             is_source_verified,
@@ -180,7 +182,6 @@ impl Migration {
             source,
             target,
             source_id: record.source_namespace_id.clone(),
-            is_departure: false,
             is_source_verified: true,
             target_id: String::new(),
             is_target_occupied: false,
@@ -199,9 +200,14 @@ impl Migration {
         }
     }
 
+    /// Whether this is a part of the way back, whose record the source keeps.
+    pub(crate) fn is_departure(&self) -> bool {
+        lock(&self.record).departure.is_some()
+    }
+
     /// The side that is Mainstay and keeps the record, with the id of its namespace.
     fn keeper(&self) -> (&Server, String) {
-        if self.is_departure {
+        if self.is_departure() {
             (&self.source, self.source_id.clone())
         } else {
             (&self.target, self.target_id.clone())
@@ -220,7 +226,12 @@ impl Migration {
     /// The current phase. `Unspecified` if the migration has not begun.
     #[must_use]
     pub fn phase(&self) -> Phase {
-        lock(&self.record).phase()
+        shared_fields(&mut lock(&self.record)).phase
+    }
+
+    /// The number of this command's pass.
+    pub(crate) fn pass(&self) -> u64 {
+        shared_fields(&mut lock(&self.record)).pass
     }
 
     /// Whether the cutover has opened the target to clients and workers.
@@ -319,21 +330,14 @@ impl Migration {
         change(&mut next);
 
         if next != *lock(&self.record) && !self.options.is_dry_run {
-            next.version += 1;
-            let mut stored = next.clone();
-            if self.is_departure {
-                stored = MigrationRecord {
-                    departure: Some(Box::new(stored)),
-                    ..<_>::default()
-                };
-            }
+            *shared_fields(&mut next).version += 1;
 
             let (keeper, namespace_id) = self.keeper();
             call!(
                 keeper,
                 PutMigrationRequest {
                     namespace_id,
-                    migration: Some(stored)
+                    migration: Some(next.clone())
                 }
             )
             .await?;
@@ -351,7 +355,7 @@ impl Migration {
         }
 
         let copy = Some(ImportCopy {
-            pass: lock(&self.record).pass,
+            pass: self.pass(),
             change: Some(change),
         });
         let (keeper, namespace_id) = self.keeper();

@@ -247,7 +247,7 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
                     .namespace
                     .as_ref()
                     .and_then(|namespace| namespace.migration.as_ref())
-                    .is_some_and(|migration| migration.knows_departures()) =>
+                    .is_some_and(|migration| migration.departure.is_some()) =>
         {
             lagging()
         }

@@ -272,22 +272,15 @@ fn causes_are_the_only_recursion_and_all_else_is_shallow() {
             schema.name
         );
 
-        // The record of a departure has the type of its parent. It adds one level, since a departure inside of it is refused
-        // (the simulator's script `migration-departure-record`).
-        let is_departure = |name: &str| schema.name == "MigrationRecord" && name == "departure";
-        let departure_depth = usize::from(schema.name == "MigrationRecord");
-
         let inner = schema
             .fields
             .iter()
-            .filter(|field| !(schema.name == "Failure" && field.name == "cause"))
-            .filter(|field| !is_departure(field.name));
-        let inner_depth = inner
+            .filter(|field| !(schema.name == "Failure" && field.name == "cause"));
+        inner
             .filter_map(|field| field.message())
-            .map(|inner| 1 + depth(inner, above + departure_depth + 1))
+            .map(|inner| 1 + depth(inner, above + 1))
             .max()
-            .unwrap_or(0);
-        departure_depth + inner_depth
+            .unwrap_or(0)
     }
     let ours = Schema::all()
         .iter()

@@ -2,7 +2,7 @@
 
 use mainstay_api::admin::{PutMigrationRequest, PutMigrationResponse};
 use mainstay_api::record::migration_record::Phase;
-use mainstay_api::record::{MigrationRecord, NamespaceRecord};
+use mainstay_api::record::{DepartureRecord, NamespaceRecord};
 use mainstay_base::features;
 use mainstay_base::limits::MIGRATION_SIZE_MAX;
 use mainstay_node::service::{Namespace, Service};
@@ -10,16 +10,16 @@ use mainstay_runtime::Runtime;
 use prost::Message;
 
 use super::Admin;
-use super::migration::{check_id, precondition};
-use crate::status::{CallResult, invalid};
+use super::migration::{check_id, check_successor, precondition};
+use crate::status::CallResult;
 use crate::validate;
 
 /// The record of a departure, if that is what a request stores. It is then the only field of the request's record, which an
 /// earlier release refuses.
-pub(super) fn requested(request: &PutMigrationRequest) -> Option<&MigrationRecord> {
+pub(super) fn requested(request: &PutMigrationRequest) -> Option<&DepartureRecord> {
     let record = request.migration.as_ref()?;
     let is_of_arrival = !record.source_namespace_id.is_empty();
-    record.departure.as_deref().filter(|_| !is_of_arrival)
+    record.departure.as_ref().filter(|_| !is_of_arrival)
 }
 
 impl<R: Runtime, S: Service> Admin<R, S> {
@@ -27,7 +27,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     pub(super) async fn put_departure(
         &self,
         request: &PutMigrationRequest,
-        next: &MigrationRecord,
+        next: &DepartureRecord,
     ) -> CallResult<PutMigrationResponse> {
         let namespace = self.migration_target(&request.namespace).await?;
         if self.0.service.feature_level() < features::DEPARTURES {
@@ -38,9 +38,6 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 
         check_id(&namespace, &request.namespace_id)?;
         validate::at_most("departure", next.encoded_len(), "bytes", MIGRATION_SIZE_MAX)?;
-        if next.departure.is_some() {
-            return Err(invalid("departure must not have a departure"));
-        }
 
         let stored = self
             .0
@@ -67,7 +64,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 /// follow. Repeating the current record succeeds, so that a caller can retry.
 ///
 /// `namespace` is changed even if this fails, so the caller must then discard it.
-fn advance(namespace: &mut NamespaceRecord, next: &MigrationRecord) -> CallResult<()> {
+fn advance(namespace: &mut NamespaceRecord, next: &DepartureRecord) -> CallResult<()> {
     if namespace.is_held() && !namespace.is_held_on_departure() {
         return Err(precondition(format!(
             "namespace {} cannot leave: its migration to this cluster was not opened, or was aborted",
@@ -76,44 +73,25 @@ fn advance(namespace: &mut NamespaceRecord, next: &MigrationRecord) -> CallResul
     }
 
     let arrival = namespace.migration.get_or_insert_default();
-    let last = arrival
-        .departure
-        .replace(Box::new(next.clone()))
-        .unwrap_or_default();
-    if *last == *next {
+    let last = arrival.departure.replace(next.clone()).unwrap_or_default();
+    if last == *next {
         return Ok(());
     }
     // Shards tell by the outer version which of two records is the later one.
     arrival.version += 1;
 
-    let expected = last.version + 1;
-    if next.version != expected {
-        return Err(precondition(format!(
-            "expected version {expected}, got {}: has another `mainstay migrate` taken over?",
-            next.version
-        )));
-    }
-
-    let is_allowed = match (last.phase(), next.phase()) {
-        (Phase::Unspecified, to) => to == Phase::Copying,
+    let is_own_step = match (last.phase(), next.phase()) {
         // The hold is lifted for a moment to let work come to rest, but never beside open copies at the target.
         (Phase::Fenced, Phase::Copying) => !last.is_importing,
         (Phase::Open, Phase::Finished) => !last.is_aborting,
-        (Phase::Copying, Phase::Fenced | Phase::Aborted)
-        | (Phase::Fenced, Phase::Open | Phase::Aborted)
-        | (Phase::Open, Phase::Aborted)
-        | (Phase::Aborted, Phase::Copying) => true,
-        (from, to) => from == to,
+        (Phase::Aborted, Phase::Copying) => true,
+        _ => false,
     };
-    if is_allowed {
-        Ok(())
-    } else {
-        Err(precondition(format!(
-            "phase {:?} must not follow {:?}",
-            next.phase(),
-            last.phase()
-        )))
-    }
+    check_successor(
+        (last.version, last.phase()),
+        (next.version, next.phase()),
+        is_own_step,
+    )
 }
 
 /// Refuses a change of the way in's record that a departure of the same namespace rules out.

@@ -358,7 +358,7 @@ fn advance(record: &mut NamespaceRecord, next: &MigrationRecord) -> CallResult<(
     // Only a departure changes its own record, which a command of an earlier release would drop.
     super::departure::check_arrival(record)?;
     let next = &MigrationRecord {
-        departure: record.departure().cloned().map(Box::new),
+        departure: record.departure().cloned(),
         ..next.clone()
     };
 
@@ -370,31 +370,44 @@ fn advance(record: &mut NamespaceRecord, next: &MigrationRecord) -> CallResult<(
         return Ok(());
     }
 
-    let expected = last.version + 1;
-    let got = next.version;
-    if got != expected {
+    // `Finishing` terminates the source's runs.
+    let is_own_step = matches!(
+        (last.phase(), next.phase()),
+        (Phase::Open, Phase::Finishing) | (Phase::Finishing, Phase::Finished)
+    );
+    check_successor(
+        (last.version, last.phase()),
+        (next.version, next.phase()),
+        is_own_step,
+    )
+}
+
+/// Checks that a record of either direction has the version after that of the last one, and a phase that may follow.
+/// `is_own_step` allows a change of phase that only this direction has.
+pub(super) fn check_successor(
+    (last_version, last_phase): (u64, Phase),
+    (next_version, next_phase): (u64, Phase),
+    is_own_step: bool,
+) -> CallResult<()> {
+    let expected = last_version + 1;
+    if next_version != expected {
         return Err(precondition(format!(
-            "expected version {expected}, got {got}: has another `mainstay migrate` taken over?"
+            "expected version {expected}, got {next_version}: has another `mainstay migrate` taken over?"
         )));
     }
 
-    // While `Copying`, the source is unchanged, and from `Fenced` on it is stopped. `Open` lets clients use the
-    // namespace here, and `Finishing` terminates the source's runs.
-    let is_allowed = match (last.phase(), next.phase()) {
+    // While `Copying`, the source serves, and from `Fenced` on it is stopped. `Open` lets clients use the target.
+    let is_shared_step = match (last_phase, next_phase) {
         (Phase::Unspecified, to) => to == Phase::Copying,
-        (Phase::Copying, Phase::Fenced | Phase::Aborted)
-        | (Phase::Fenced, Phase::Open | Phase::Aborted)
-        | (Phase::Open, Phase::Finishing | Phase::Aborted)
-        | (Phase::Finishing, Phase::Finished) => true,
+        (Phase::Copying, Phase::Fenced)
+        | (Phase::Fenced, Phase::Open)
+        | (Phase::Copying | Phase::Fenced | Phase::Open, Phase::Aborted) => true,
         (from, to) => from == to,
     };
-    if is_allowed {
-        Ok(())
-    } else {
-        Err(precondition(format!(
-            "phase {:?} must not follow {:?}",
-            next.phase(),
-            last.phase()
-        )))
+    if is_shared_step || is_own_step {
+        return Ok(());
     }
+    Err(precondition(format!(
+        "phase {next_phase:?} must not follow {last_phase:?}"
+    )))
 }

@@ -250,9 +250,7 @@ impl Departure {
             return Ok(());
         }
 
-        self.migration
-            .update(&|record| record.has_deleted = true)
-            .await?;
+        self.update(&|record| record.has_deleted = true).await?;
         self.delete_stale_schedules().await?;
         self.delete_runs(since_ns, |standing| matches!(standing, Standing::Stale))
             .await

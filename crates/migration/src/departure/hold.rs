@@ -80,24 +80,22 @@ impl Departure {
     /// Returns when every shard of the source holds the namespace.
     async fn hold(&self) -> Result<()> {
         let now_ns = self.migration.now_ns();
-        self.migration
-            .update(&|record| {
-                record.set_phase(Phase::Fenced);
-                record.pass += 1;
-                record.stopped_ns = now_ns.max(record.stopped_ns);
-            })
-            .await
+        self.update(&|record| {
+            record.set_phase(Phase::Fenced);
+            record.pass += 1;
+            record.stopped_ns = now_ns.max(record.stopped_ns);
+        })
+        .await
     }
 
     /// Lets the source serve again, unless the target may have open copies.
     pub(super) async fn release_unless_importing(&self) -> Result<()> {
-        self.migration
-            .update(&|record| {
-                if !record.is_importing {
-                    record.set_phase(Phase::Copying);
-                }
-            })
-            .await
+        self.update(&|record| {
+            if !record.is_importing {
+                record.set_phase(Phase::Copying);
+            }
+        })
+        .await
     }
 
     /// Finds some of the runs that the hold has caught at work. Those that waiting does not help become blockers.

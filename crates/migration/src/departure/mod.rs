@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_api::admin::GetMigrationRequest;
-use mainstay_api::record::MigrationRecord;
+use mainstay_api::record::{DepartureRecord, MigrationRecord};
 use mainstay_base::features;
 use mainstay_base::sync::lock;
 use serde::Serialize;
@@ -109,11 +109,13 @@ impl Departure {
             ));
         }
         let mut arrival = stored.migration.unwrap_or_default();
-        let mut record = *arrival.departure.take().unwrap_or_default();
-        record.source_namespace_id = stored.namespace_id;
+        let record = MigrationRecord {
+            departure: Some(arrival.departure.take().unwrap_or_default()),
+            ..MigrationRecord::default()
+        };
 
         let mut migration = Migration::new(host, shared, source, target, record);
-        migration.is_departure = true;
+        migration.source_id = stored.namespace_id;
         Ok(Self {
             configured_at: Mutex::new(migration.host.uptime()),
             migration,
@@ -158,8 +160,16 @@ impl Departure {
     }
 
     /// Reads a value from the cached record.
-    fn recorded<T>(&self, read: impl FnOnce(&MigrationRecord) -> T) -> T {
-        read(&lock(&self.migration.record))
+    fn recorded<T>(&self, read: impl FnOnce(&DepartureRecord) -> T) -> T {
+        let mut record = lock(&self.migration.record);
+        read(record.departure.get_or_insert_default())
+    }
+
+    /// Changes the record, and persists it at the source, as [`Migration::update`] does.
+    async fn update(&self, change: &(dyn Fn(&mut DepartureRecord) + Sync)) -> Result<()> {
+        self.migration
+            .update(&|record| change(record.departure.get_or_insert_default()))
+            .await
     }
 
     fn is_dry_run(&self) -> bool {

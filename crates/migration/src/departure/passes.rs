@@ -185,8 +185,7 @@ impl Departure {
 
         // After a blocker, the next pass must list the same runs again.
         if !self.is_blocked() {
-            migration
-                .update(&|record| record.closed_until_ns = listed_until_ns)
+            self.update(&|record| record.closed_until_ns = listed_until_ns)
                 .await?;
         }
         Ok(Sample {

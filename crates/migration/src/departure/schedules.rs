@@ -325,8 +325,8 @@ impl Departure {
 
         // Every command draws the same run id. So a schedule that was started, and that a user has deleted since, does not take
         // its actions again.
-        let seed = self
-            .recorded(|record| format!("{} {} {id}", record.source_namespace_id, record.opened_ns));
+        let seed =
+            self.recorded(|record| format!("{} {} {id}", migration.source_id, record.opened_ns));
         let run_id = RunId::from_random(xxh3_128(seed.as_bytes())).to_string();
         let scheduler = execution(&format!("{SCHEDULER_ID_PREFIX}{id}"), &run_id);
         if let Some(started) = migration.target.describe(&scheduler).await? {

@@ -6,7 +6,7 @@
 //!    └────────────────────────────────────────────────────────────────┘
 //! ```
 
-use mainstay_api::record::MigrationRecord;
+use mainstay_api::record::DepartureRecord;
 use mainstay_base::sync::lock;
 
 use super::Departure;
@@ -51,22 +51,19 @@ impl Departure {
             self.await_target_namespace().await?;
         }
 
-        self.migration
-            .update(&|record| self.start_pass(record))
-            .await
+        self.update(&|record| self.start_pass(record)).await
     }
 
     /// Changes the record for a new invocation.
-    fn start_pass(&self, record: &mut MigrationRecord) {
+    fn start_pass(&self, record: &mut DepartureRecord) {
         // After an abort all begins anew. Only what was done to the way in's runs stays true.
         if record.phase() == Phase::Aborted {
-            *record = MigrationRecord {
+            *record = DepartureRecord {
                 version: record.version,
                 phase: record.phase,
                 pass: record.pass,
-                source_namespace_id: record.source_namespace_id.clone(),
                 has_deleted: record.has_deleted,
-                ..MigrationRecord::default()
+                ..DepartureRecord::default()
             };
         }
         if record.phase() != Phase::Fenced && !self.is_dry_run() {
@@ -130,9 +127,7 @@ impl Departure {
             return self.release_unless_importing().await;
         }
 
-        self.migration
-            .update(&|record| record.is_importing = true)
-            .await?;
+        self.update(&|record| record.is_importing = true).await?;
         self.copy_open_runs().await?;
         self.mend_relations().await?;
 
@@ -155,12 +150,11 @@ impl Departure {
                     "the final pass must have ended without blockers".into(),
                 ));
             }
-            self.migration
-                .update(&|record| {
-                    record.set_phase(Phase::Open);
-                    record.opened_ns = self.migration.now_ns();
-                })
-                .await?;
+            self.update(&|record| {
+                record.set_phase(Phase::Open);
+                record.opened_ns = self.migration.now_ns();
+            })
+            .await?;
         }
 
         if self.recorded(|record| record.has_started_schedules) {
@@ -173,8 +167,7 @@ impl Departure {
         if self.is_blocked() {
             return Ok(());
         }
-        self.migration
-            .update(&|record| record.has_started_schedules = true)
+        self.update(&|record| record.has_started_schedules = true)
             .await
     }
 
@@ -228,23 +221,21 @@ impl Departure {
         let was_open = self.recorded(|record| record.opened_ns != 0);
         if self.phase() == Phase::Open {
             let is_reachable = self.reaches_same_target().await?;
-            self.migration
-                .update(&|record| {
-                    record.is_aborting = true;
-                    record.pass += 1;
-                })
-                .await?;
+            self.update(&|record| {
+                record.is_aborting = true;
+                record.pass += 1;
+            })
+            .await?;
             self.take_back_schedules(is_reachable).await?;
         }
 
         // The source comes first, since production waits for it. It gets a new pass also if it was aborted before, so that all
         // shards are known to be released.
-        self.migration
-            .update(&|record| {
-                record.set_phase(Phase::Aborted);
-                record.pass += 1;
-            })
-            .await?;
+        self.update(&|record| {
+            record.set_phase(Phase::Aborted);
+            record.pass += 1;
+        })
+        .await?;
 
         if was_open {
             self.migration.warn(
@@ -265,9 +256,7 @@ impl Departure {
             }
 
             deleted?;
-            self.migration
-                .update(&|record| record.is_importing = false)
-                .await?;
+            self.update(&|record| record.is_importing = false).await?;
         }
         Ok(())
     }
@@ -303,8 +292,7 @@ impl Departure {
             return Ok(());
         }
 
-        self.migration
-            .update(&|record| record.set_phase(Phase::Finished))
+        self.update(&|record| record.set_phase(Phase::Finished))
             .await
     }
 
