@@ -13,10 +13,10 @@ use mainstay_api::time::time_ns;
 use mainstay_base::sync::lock;
 
 use crate::leftovers::RESTORE_ACCESS;
-use crate::list_lag::{Lag, MARKER};
+use crate::list_lag::Lag;
 use crate::missed::Move;
 use crate::passes::{RunList, SETTLE_TIMEOUT};
-use crate::runs::{READ_AGAIN_AFTER, READS_MIN, Run, execution};
+use crate::runs::{READ_AGAIN_AFTER, READS_MIN, Run};
 use crate::server::{call, found, request};
 use crate::{Error, Migration, Phase, Result};
 
@@ -46,7 +46,7 @@ impl Migration {
         self.measure_lag().await?;
 
         if self.phase() == Phase::Open {
-            let tried = self.try_calls().await;
+            let tried = self.probe_finish().await;
             self.block_if_failed("--finish cannot begin", RESTORE_ACCESS, tried)?;
             if self.is_blocked() && !self.accepts_leftovers {
                 // The migration can still be aborted. Signals need not wait for that decision.
@@ -112,25 +112,6 @@ impl Migration {
         self.visit_runs(RunList::Open, Visit::Recheck)
             .await
             .map(drop)
-    }
-
-    /// Makes the calls that every run needs, for one that does not exist.
-    async fn try_calls(&self) -> Result<()> {
-        let nobody = execution(MARKER, "");
-        for server in [&self.source, &self.target] {
-            server.describe(&nobody).await?;
-            let history = call!(
-                server,
-                api::GetWorkflowExecutionHistoryRequest {
-                    execution: Some(nobody.clone()),
-                    skip_archival: true
-                }
-            );
-            found(history.await)?;
-        }
-
-        self.source.runs(RunList::Open).try_next().await?;
-        self.terminate(&nobody).await.map(drop)
     }
 
     /// Has the source refuse starts. Returns false, with a warning, if it does not let that be done.

@@ -1,4 +1,4 @@
-//! Tries the calls that later steps send to the source, without changing it.
+//! Tries the calls that later steps send, without changing anything.
 //!
 //! A server checks the caller's rights before it looks at a request. So a *probe* is a request that is invalid, or that
 //! names something which does not exist. If it fails for that reason, the real call is allowed.
@@ -14,34 +14,45 @@ use mainstay_api::temporal::workflowservice::v1::update_task_queue_config_reques
 use mainstay_api::time::time;
 use tonic::Code;
 
+use crate::leftovers::RESTORE_ACCESS;
 use crate::list_lag::{ASSUMED_LAG, MARKER};
 use crate::methods::Method;
 use crate::passes::RUNNING;
 use crate::runs::execution;
-use crate::server::{call, is_unsupported, request};
+use crate::server::{Server, call, is_unsupported, request};
 use crate::switches::is_switched_off;
-use crate::{Error, Migration, Result};
+use crate::{Error, Migration, Result, Side};
 
 /// What an allowed probe fails with.
 const MISSES: [Code; 2] = [Code::NotFound, Code::InvalidArgument];
 
-/// Why the source does not carry out a call.
+/// Why a server does not carry out a call.
 pub(crate) struct Refusal {
-    /// Names the method, and quotes the source.
+    /// Names the method, and quotes the server.
     problem: String,
     method: &'static str,
-    /// The source lacks the feature, or has switched it off.
+    /// The server lacks the feature, or has switched it off.
     is_unsupported: bool,
 }
 
 /// Describes a call that has failed for good. A failure that may pass says nothing of rights, and stays an error.
 pub(crate) fn refusal_of(error: Error) -> Result<Refusal> {
     match &error {
-        Error::Call { method, status, .. } if !error.is_transient() => Ok(Refusal {
-            problem: format!("the source refuses {method} ({})", status.message()),
+        Error::Call {
+            side,
             method,
-            is_unsupported: is_unsupported(&error),
-        }),
+            status,
+        } if !error.is_transient() => {
+            let server = match side {
+                Side::Source => "source",
+                Side::Target => "target",
+            };
+            Ok(Refusal {
+                problem: format!("the {server} refuses {method} ({})", status.message()),
+                method,
+                is_unsupported: is_unsupported(&error),
+            })
+        }
         _ => Err(error),
     }
 }
@@ -65,6 +76,15 @@ impl Migration {
         self.probe_deprecation().await
     }
 
+    /// Reports each call that `--finish` needs for every run, and that one of the two sides would refuse.
+    pub(crate) async fn probe_finish(&self) -> Result<()> {
+        self.probe_list("--finish").await?;
+        for server in [&self.source, &self.target] {
+            self.probe_reads(server, "--finish").await?;
+        }
+        self.probe_termination().await
+    }
+
     /// A name that nothing at the source has.
     fn unused_name(&self) -> String {
         format!("mainstay-migrate-probe-{}", self.source_id)
@@ -72,7 +92,17 @@ impl Migration {
 
     /// Reports a blocker if the source refuses a call without which `steps` fail.
     async fn require<Q: Method + 'static>(&self, probe: Q, steps: &str) -> Result<()> {
-        if let Some(refusal) = judge(self.source.call(&probe).await)? {
+        self.require_of(&self.source, probe, steps).await
+    }
+
+    /// As [`Self::require`], for either side.
+    async fn require_of<Q: Method + 'static>(
+        &self,
+        server: &Server,
+        probe: Q,
+        steps: &str,
+    ) -> Result<()> {
+        if let Some(refusal) = judge(server.call(&probe).await)? {
             self.block_for(&refusal, steps);
         }
         Ok(())
@@ -88,12 +118,13 @@ impl Migration {
     }
 
     fn block_for(&self, refusal: &Refusal, steps: &str) {
-        self.block(
-            "call",
-            refusal.method,
-            &format!("{}, so {steps} would fail", refusal.problem),
-            "use credentials of an admin of the namespace, and let a proxy before the source pass this call",
-        );
+        let remedy = if self.has_target_opened() {
+            RESTORE_ACCESS
+        } else {
+            "use credentials of an admin of the namespace, and let a proxy before the source pass this call"
+        };
+        let problem = format!("{}, so {steps} would fail", refusal.problem);
+        self.block("call", refusal.method, &problem, remedy);
     }
 
     fn warn_of(&self, refusal: &Refusal, consequence: &str, remedy: &str) {
@@ -101,42 +132,58 @@ impl Migration {
         self.warn("call", refusal.method, &problem, remedy);
     }
 
-    async fn probe_runs(&self) -> Result<()> {
-        let source = &self.source;
-        let run = Some(execution(&self.unused_name(), ""));
-
+    /// Tries to list the source's runs. That request is valid, so every failure is a refusal.
+    async fn probe_list(&self, steps: &str) -> Result<()> {
         let list = request!(
-            source,
+            self.source,
             api::ListWorkflowExecutionsRequest {
                 query: RUNNING.into(),
                 page_size: 1
             }
         );
-        self.require(list, "every step").await?;
+        if let Err(error) = self.source.call(&list).await {
+            self.block_for(&refusal_of(error)?, steps);
+        }
+        Ok(())
+    }
+
+    /// Tries to read a run's description and history.
+    async fn probe_reads(&self, server: &Server, steps: &str) -> Result<()> {
+        let run = Some(execution(&self.unused_name(), ""));
         let describe = request!(
-            source,
+            server,
             api::DescribeWorkflowExecutionRequest {
                 execution: run.clone()
             }
         );
-        self.require(describe, "every step").await?;
+        self.require_of(server, describe, steps).await?;
+
         let history = request!(
-            source,
+            server,
             api::GetWorkflowExecutionHistoryRequest {
-                execution: run.clone(),
+                execution: run,
                 skip_archival: true
             }
         );
-        self.require(history, "every step").await?;
+        self.require_of(server, history, steps).await
+    }
 
+    async fn probe_termination(&self) -> Result<()> {
         let terminate = request!(
-            source,
+            self.source,
             api::TerminateWorkflowExecutionRequest {
-                workflow_execution: run,
+                workflow_execution: Some(execution(&self.unused_name(), "")),
                 identity: IDENTITY.into()
             }
         );
-        self.require(terminate, "--finish").await?;
+        self.require(terminate, "--finish").await
+    }
+
+    async fn probe_runs(&self) -> Result<()> {
+        let source = &self.source;
+        self.probe_list("every step").await?;
+        self.probe_reads(source, "every step").await?;
+        self.probe_termination().await?;
 
         if let Some(refusal) = self.probe_start().await? {
             let consequence = format!(
