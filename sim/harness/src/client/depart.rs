@@ -7,9 +7,12 @@ use mainstay_base::sync::lock;
 use mainstay_migration::{Departure, DepartureOptions, Error, Finding, Findings, Phase};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
+use serde_json::{Value, json};
 
 use crate::client::is_calm_since;
-use crate::client::migrate::{Connections, Step, is_transient, options, unless_killed};
+use crate::client::migrate::{
+    Connections, STALL, Step, TARGET, is_transient, options, refused, unless_killed,
+};
 use crate::client::namespace::Namespace;
 use crate::client::temporal::Temporal;
 use crate::violation::{Invariant, ensure};
@@ -88,4 +91,35 @@ impl WayBackCommand<'_> {
         }
         Ok(departure.report().report.blockers)
     }
+}
+
+/// One process that takes the steps which a script names. Answers its report.
+pub(crate) async fn try_steps(source: &Namespace, temporal: &Arc<Temporal>, steps: &str) -> Value {
+    let played = async {
+        let target = &source.sibling(TARGET);
+        let flags = DepartureOptions {
+            options: options(source, target, false),
+            replaces: steps.contains("replace"),
+            accepts_repeats: steps.contains("abort-anyway"),
+            announce: Arc::new(|_: &Finding| {}),
+        };
+        let host = Connections::to_temporal(source, target, temporal).stalling(steps);
+        let mut departure = Departure::load(Arc::new(host), flags).await?;
+
+        for step in steps.split(' ') {
+            match step {
+                "replace" => {}
+                "begin" => departure.begin().await?,
+                "prepare" => departure.prepare().await?,
+                "copy-rest" => departure.copy_rest().await?,
+                "open" => departure.open().await?,
+                "abort" | "abort-anyway" => departure.abort().await?,
+                "finish" => departure.finish().await?,
+                stall if stall.starts_with(STALL) => {}
+                unknown => return Err(Error::Refused(format!("there is no step {unknown}"))),
+            }
+        }
+        Ok(json!(departure.report()))
+    };
+    played.await.unwrap_or_else(refused)
 }

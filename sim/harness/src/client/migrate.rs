@@ -1,12 +1,13 @@
 //! `mainstay migrate` on the simulated network. It is killed at random moments, and repeated until it succeeds.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mainstay_api::grpc::Frame;
 use mainstay_base::Timestamp;
+use mainstay_base::sync::lock;
 use mainstay_migration::{Error, Finding, Host, Migration, Options, Phase, Progress, Report, Side};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
@@ -19,6 +20,10 @@ use crate::client::temporal::Temporal;
 use crate::client::{Client, is_calm_since, passing};
 use crate::violation::{Invariant, ensure};
 
+/// The prefix of a script's step that names a method. The process's first call of it is so long on its way.
+pub(super) const STALL: &str = "stall:";
+const STALL_DURATION: Duration = Duration::from_secs(15);
+
 /// The connections of one process.
 pub(super) struct Connections {
     source: Client,
@@ -26,6 +31,8 @@ pub(super) struct Connections {
     proxy: Arc<FaultySource>,
     /// What answers in place of the target, on the way back.
     temporal: Option<Arc<Temporal>>,
+    /// The method whose next call stalls.
+    stalled: Mutex<Option<String>>,
 }
 
 impl Connections {
@@ -39,6 +46,26 @@ impl Connections {
             target: target.reconnected().client,
             proxy: Arc::new(FaultySource::new(SourceFaults::default())),
             temporal: Some(Arc::clone(temporal)),
+            stalled: Mutex::default(),
+        }
+    }
+
+    fn to_mainstay(source: &Namespace, target: &Namespace, proxy: &Arc<FaultySource>) -> Self {
+        Self {
+            source: source.reconnected().client,
+            target: target.reconnected().client,
+            proxy: Arc::clone(proxy),
+            temporal: None,
+            stalled: Mutex::default(),
+        }
+    }
+
+    /// Has a call stall if one of a script's `steps` says so.
+    pub(super) fn stalling(self, steps: &str) -> Self {
+        let method = steps.split(' ').find_map(|step| step.strip_prefix(STALL));
+        Self {
+            stalled: Mutex::new(method.map(str::to_owned)),
+            ..self
         }
     }
 }
@@ -51,6 +78,13 @@ impl Host for Connections {
         request: Request<Frame>,
     ) -> BoxFuture<'_, Result<Bytes, Status>> {
         Box::pin(async move {
+            let is_stalled = lock(&self.stalled)
+                .take_if(|method| path.rsplit('/').next() == Some(method.as_str()))
+                .is_some();
+            if is_stalled {
+                SimRuntime::sleep(STALL_DURATION).await;
+            }
+
             let request = request.get_ref().message();
             match (side, &self.temporal) {
                 (Side::Source, _) => self.proxy.send(&self.source, &path, request).await,
@@ -198,31 +232,15 @@ pub(super) fn options(source: &Namespace, target: &Namespace, is_dry_run: bool) 
     }
 }
 
-async fn load(
-    source: &Namespace,
-    target: &Namespace,
-    proxy: &Arc<FaultySource>,
-    is_dry_run: bool,
-) -> Result<Migration, Error> {
-    let connections = Connections {
-        source: source.reconnected().client,
-        target: target.reconnected().client,
-        proxy: Arc::clone(proxy),
-        temporal: None,
-    };
-    Migration::load(Arc::new(connections), options(source, target, is_dry_run)).await
-}
-
 /// One process that takes the steps which a script names. Answers its report.
 pub(crate) async fn try_steps(source: &Namespace, steps: &str) -> Value {
     let played = async {
-        let mut migration = load(
-            source,
-            &source.sibling(TARGET),
-            &Arc::new(FaultySource::new(SourceFaults::default())),
-            steps.starts_with("dry-run"),
-        )
-        .await?;
+        let target = &source.sibling(TARGET);
+        let proxy = &Arc::new(FaultySource::new(SourceFaults::default()));
+        let host = Connections::to_mainstay(source, target, proxy).stalling(steps);
+        let options = options(source, target, steps.starts_with("dry-run"));
+        let mut migration = Migration::load(Arc::new(host), options).await?;
+
         for step in steps.split(' ') {
             match step {
                 "dry-run" | "status" => {}
@@ -237,6 +255,12 @@ pub(crate) async fn try_steps(source: &Namespace, steps: &str) -> Value {
                 "accept-leftovers" => migration.accept_leftovers(),
                 "check-finish" => migration.check_finish()?,
                 "finish" => migration.finish().await?,
+                stall if stall.starts_with(STALL) => {}
+                moved if moved.starts_with("move:") => {
+                    migration
+                        .move_anyway(moved.trim_start_matches("move:"))
+                        .await?;
+                }
                 skipped => drop(migration.skip(skipped.trim_start_matches("skip:")).await?),
             }
         }
@@ -253,9 +277,12 @@ pub(crate) async fn try_steps(source: &Namespace, steps: &str) -> Value {
             ..migration.report()
         }))
     };
-    played.await.unwrap_or_else(
-        |error: Error| json!({"refused": "FailedPrecondition", "message": error.to_string()}),
-    )
+    played.await.unwrap_or_else(refused)
+}
+
+/// The answer to a script's line whose process has failed.
+pub(super) fn refused(error: Error) -> Value {
+    json!({"refused": "FailedPrecondition", "message": error.to_string()})
 }
 
 async fn run(
@@ -264,7 +291,8 @@ async fn run(
     proxy: &Arc<FaultySource>,
     step: Step,
 ) -> Result<Report, Error> {
-    let mut migration = load(source, target, proxy, false).await?;
+    let host = Connections::to_mainstay(source, target, proxy);
+    let mut migration = Migration::load(Arc::new(host), options(source, target, false)).await?;
     match step {
         Step::Abort => migration.abort(false).await?,
         Step::AbortAnyway => {

@@ -22,11 +22,13 @@ use mainstay_sim_runtime::{SimRuntime, marks, trace};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 use tonic::metadata::MetadataKey;
 use tonic::{Request, Status};
 
-use crate::client::migrate;
 use crate::client::namespace::Namespace;
+use crate::client::temporal::Temporal;
+use crate::client::{depart, migrate};
 use crate::descriptors::METHODS;
 use crate::fault::recent;
 use crate::models::episode::{json_of, matches, merged};
@@ -54,6 +56,8 @@ struct Session {
     headers: BTreeMap<String, String>,
     variables: Arc<Mutex<Variables>>,
     differences: Arc<Mutex<Vec<String>>>,
+    /// The target of the way back. The first line that needs it creates it.
+    temporal: Arc<OnceCell<Arc<Temporal>>>,
 }
 
 /// Plays `script` through the nodes of the cluster, in `namespace`.
@@ -66,6 +70,7 @@ pub(crate) async fn play(namespace: &Namespace, script: &str) {
         headers: BTreeMap::new(),
         variables,
         differences,
+        temporal: Arc::default(),
     };
     let mut nodes =
         Vec::from_iter((0..namespace.machines()).map(|node| namespace.at_node(node).client));
@@ -210,6 +215,15 @@ impl Session {
             "grpc" => raw::grpc(&self.namespace.client, first, &self.headers, second).await?,
             "http" => raw::nexus(first, &self.headers, second).await?,
             "migrate" => migrate::try_steps(&self.namespace, rest).await,
+            "migrate-back" => {
+                let temporal = self.temporal().await;
+                Box::pin(depart::try_steps(&self.namespace, &temporal, rest)).await
+            }
+            "temporal-actions" => {
+                let temporal = self.temporal().await;
+                Box::pin(temporal.take_due_actions()).await;
+                json!({"value": temporal.actions().await})
+            }
             "clock" => server::use_clock(first, second).await?,
             "received" => receiver::received(),
             "audit" | "metric" | "rows" => machines::act(word, rest).await?,
@@ -227,6 +241,12 @@ impl Session {
         };
         lock(&self.variables).learn(&answer);
         Ok(answer)
+    }
+
+    async fn temporal(&self) -> Arc<Temporal> {
+        let namespace = self.namespace.sibling(migrate::TARGET);
+        let create = Box::pin(async { Arc::new(Temporal::create(&namespace, 0).await) });
+        Arc::clone(self.temporal.get_or_init(|| create).await)
     }
 
     /// The lines that arrange something for later lines, and the calls of methods.

@@ -120,21 +120,24 @@ impl Temporal {
     pub(crate) async fn run_schedules(&self) {
         loop {
             SimRuntime::sleep(SCHEDULER_INTERVAL).await;
-            let mut guard = self.state.lock().await;
-            let state = &mut *guard;
+            self.take_due_actions().await;
+        }
+    }
 
-            for scheduler in state.schedulers.values_mut() {
-                while let Some(mut start) =
-                    scheduler.take_action(SimRuntime::wall_clock().as_nanos())
-                {
-                    start.namespace = self.namespace.name.into();
-                    let id = start.workflow_id.clone();
-                    let started = retry!(self.namespace, stub.start_workflow_execution, start);
-                    check(started.is_ok(), || {
-                        format!("the action {id} got {started:?}")
-                    });
-                    state.actions += 1;
-                }
+    /// Takes the actions of its schedules that are due by now.
+    pub(crate) async fn take_due_actions(&self) {
+        let mut guard = self.state.lock().await;
+        let state = &mut *guard;
+
+        for scheduler in state.schedulers.values_mut() {
+            while let Some(mut start) = scheduler.take_action(SimRuntime::wall_clock().as_nanos()) {
+                start.namespace = self.namespace.name.into();
+                let id = start.workflow_id.clone();
+                let started = retry!(self.namespace, stub.start_workflow_execution, start);
+                check(started.is_ok(), || {
+                    format!("the action {id} got {started:?}")
+                });
+                state.actions += 1;
             }
         }
     }

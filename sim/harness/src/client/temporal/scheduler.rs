@@ -3,7 +3,8 @@
 
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_api::temporal::schedule::v1::{
-    Schedule, ScheduleInfo, SchedulePatch, ScheduleState, schedule_action::Action,
+    Schedule, ScheduleActionResult, ScheduleInfo, SchedulePatch, ScheduleState,
+    schedule_action::Action,
 };
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::time::{time, time_ns};
@@ -19,6 +20,8 @@ pub(super) struct Scheduler {
     schedule: Schedule,
     /// It takes each action whose time, without jitter, is after this one.
     last_processed_ns: i64,
+    /// The latest action that it has taken itself.
+    last_action: Option<ScheduleActionResult>,
 }
 
 /// The input of a scheduler's workflow.
@@ -38,6 +41,7 @@ impl Scheduler {
             run,
             schedule: input.schedule.unwrap_or_default(),
             last_processed_ns: time_ns(state.last_processed_time.as_ref()),
+            last_action: None,
         }
     }
 
@@ -53,6 +57,7 @@ impl Scheduler {
     pub(super) fn describe(&self) -> api::DescribeScheduleResponse {
         let info = ScheduleInfo {
             future_action_times: Vec::from_iter(self.next_ns().and_then(time)),
+            recent_actions: Vec::from_iter(self.last_action.clone()),
             ..ScheduleInfo::default()
         };
         api::DescribeScheduleResponse {
@@ -80,6 +85,11 @@ impl Scheduler {
         }
         self.last_processed_ns = due_ns;
         self.state().remaining_actions -= 1;
+        self.last_action = Some(ScheduleActionResult {
+            schedule_time: time(due_ns),
+            actual_time: time(now_ns),
+            ..ScheduleActionResult::default()
+        });
 
         let Action::StartWorkflow(workflow) = self.schedule.action.clone()?.action?;
         Some(api::StartWorkflowExecutionRequest {
