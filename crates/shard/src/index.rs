@@ -200,6 +200,24 @@ impl Shard {
         )
     }
 
+    /// Like [`Self::timers_from`], but ends before the rows that are due at `until_ns`.
+    ///
+    /// # Errors
+    /// As [`Self::timers_from`].
+    pub fn timers_between(
+        &self,
+        from_ns: i64,
+        until_ns: i64,
+        visit: &mut dyn FnMut(TimerRow) -> bool,
+    ) -> Result<(), StorageError> {
+        self.records(
+            "a timer row",
+            &self.keys().timers_from(from_ns),
+            &self.keys().timers_from(until_ns),
+            visit,
+        )
+    }
+
     /// Visits every message of the outbox, by source slot and sequence, until `visit` answers false.
     ///
     /// # Errors

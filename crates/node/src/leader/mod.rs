@@ -8,5 +8,6 @@ pub(crate) mod outbox;
 mod row_scan;
 pub(crate) mod takeover;
 pub(crate) mod test_clock;
+mod timer_scan;
 pub(crate) mod timers;
 mod verdict_alarm;

@@ -23,6 +23,7 @@ use mainstay_shard::slot_of_timer;
 use crate::backup::expired_runs::namespace_with_archival;
 use crate::clock::AHEAD_MAX_NS;
 use crate::leader::batch_size::BatchSize;
+use crate::leader::timer_scan;
 use crate::metrics::{self, timer_operation};
 use crate::node::Node;
 use crate::routing::{admission, full_disks, propose};
@@ -319,9 +320,7 @@ fn read<R: Runtime>(
         }
         fits
     };
-    shard
-        .timers_from(from_ns, visit)
-        .map_err(crate::unreadable)?;
+    timer_scan::scan(shard, from_ns, now_ns, visit).map_err(crate::unreadable)?;
     if let Some(error) = failure {
         return Err(error);
     }
