@@ -8,6 +8,7 @@ pub(crate) mod outbox;
 mod row_scan;
 pub(crate) mod takeover;
 pub(crate) mod test_clock;
+mod timer_gathering;
 mod timer_scan;
 pub(crate) mod timers;
 mod verdict_alarm;

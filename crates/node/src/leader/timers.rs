@@ -1,5 +1,5 @@
 //! Fires timers. One task per shard sleeps until the earliest timer in the index is due, then proposes to fire all that
-//! are.
+//! are. If more are due within milliseconds, it [waits for them](super::timer_gathering).
 //!
 //! Applying the proposal decides whether a timer still exists and is due. The index is read from where the last read
 //! ended; applying entries reports every timer that was added before that point. Only the leader's task fires timers.
@@ -23,6 +23,7 @@ use mainstay_shard::slot_of_timer;
 use crate::backup::expired_runs::namespace_with_archival;
 use crate::clock::AHEAD_MAX_NS;
 use crate::leader::batch_size::BatchSize;
+use crate::leader::timer_gathering::Gathering;
 use crate::leader::timer_scan;
 use crate::metrics::{self, timer_operation};
 use crate::node::Node;
@@ -114,6 +115,8 @@ struct DueTimers {
     next_ns: i64,
     /// The first timer that was passed over.
     deferred_ns: i64,
+    /// The timers of `rows`, and those that are due just after them.
+    gathering: Gathering,
 }
 
 /// Fires one batch of due timers, if there are any and this node may fire them. Otherwise it returns `Step::Idle` with
@@ -159,6 +162,13 @@ async fn step<R: Runtime>(
             batch_size.size(),
         )?
     };
+
+    // While the shard's time is ahead of this node's clock it stands still, so a wait for it could be long.
+    let may_gather = !is_disk_full && now_ns == node_ns;
+    if may_gather && let Some(until_ns) = due.gathering.wait_until_ns() {
+        sometimes!("timers: timer waits for others that are due just after it");
+        return Ok(Step::Idle(until_ns));
+    }
 
     if !due.rows.is_empty() {
         fire(node, group, due, batch_size).await?;
@@ -266,6 +276,7 @@ fn read<R: Runtime>(
         runs: 0,
         next_ns: i64::MAX,
         deferred_ns: i64::MAX,
+        gathering: Gathering::new(now_ns),
     };
     let mut deferred = 0;
     let mut first_ns = i64::MAX;
@@ -277,9 +288,14 @@ fn read<R: Runtime>(
         if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
             return true;
         }
+        // The scan goes on into the future only to find timers that are worth waiting for.
+        if row.due_ns > now_ns {
+            due.next_ns = due.next_ns.min(row.due_ns);
+            return due.gathering.add(row.due_ns);
+        }
         // The timers of a suspended entity, such as one that keeps failing, do not fire. The whole index is read again
         // when it is no longer suspended.
-        if row.due_ns <= now_ns && suspended.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
+        if suspended.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
             return true;
         }
 
@@ -287,11 +303,8 @@ fn read<R: Runtime>(
         // would begin at the same place, and get no further.
         first_ns = first_ns.min(row.due_ns);
         let has_read_enough = deferred >= DEFERRED_MAX && row.due_ns > first_ns;
-        if row.due_ns > now_ns || due.rows.len() >= ROWS_MAX.get() || has_read_enough {
-            sometimes!(
-                row.due_ns <= now_ns && !has_read_enough,
-                "timers: batch cut at its row limit"
-            );
+        if due.rows.len() >= ROWS_MAX.get() || has_read_enough {
+            sometimes!(!has_read_enough, "timers: batch cut at its row limit");
             due.next_ns = row.due_ns;
             return false;
         }
@@ -316,6 +329,7 @@ fn read<R: Runtime>(
         let fits = due.runs <= runs_max;
         sometimes!(!fits, "timers: batch cut at its run limit");
         if fits {
+            due.gathering.add(row.due_ns);
             due.rows.push(row);
         }
         fits
