@@ -12,7 +12,7 @@ use mainstay_node::{Node, Service};
 use mainstay_runtime_tokio::TokioRuntime;
 
 use crate::cluster::{Cluster, events, eventually, namespace, start_workflow};
-use crate::splits::{check, look, work};
+use crate::splits::{Lister, check, work};
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 const SHARDS: usize = 4;
@@ -65,10 +65,10 @@ async fn new_nodes_get_their_share_and_nobody_notices() {
         ))
     };
     let clients: Vec<_> = (0..3).map(client).collect();
-    let lists = tokio::spawn(look(cluster.node(1).clone(), done.clone(), ends.clone()));
+    let at_old_node = Lister::spawn(cluster.node(1), &done, &ends);
     cluster.join(3, 4).await;
     // The new node serves shards of which it has no replica.
-    let newer = tokio::spawn(look(cluster.node(3).clone(), done.clone(), ends.clone()));
+    let at_new_node = Lister::spawn(cluster.node(3), &done, &ends);
     let status = settled(cluster.node(3), SHARDS).await;
     assert_eq!(
         loads(&status),
@@ -106,15 +106,17 @@ async fn new_nodes_get_their_share_and_nobody_notices() {
         .expect_err("is done");
     assert!(again.to_string().contains("has no replica"), "{again}");
     assert!(done.load(Ordering::Acquire) > before, "work goes on");
+
+    at_old_node.await_enough_lists().await;
+    at_new_node.await_enough_lists().await;
     ends.store(true, Ordering::Release);
     let mut numbers = Vec::new();
     for client in clients {
         numbers.push(client.await.expect("every call succeeded"));
     }
-    assert!(
-        lists.await.expect("every list was whole") > 10
-            && newer.await.expect("every list was whole") > 10
-    );
+    at_old_node.join().await;
+    at_new_node.join().await;
+
     for at in 0..4 {
         check(&cluster, at, &numbers).await;
     }

@@ -15,6 +15,7 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::EntityKind;
 use mainstay_node::{Node, Service};
 use mainstay_runtime_tokio::TokioRuntime;
+use tokio::task::JoinHandle;
 
 use crate::cluster::{
     Cluster, close, command, complete, events, eventually, execute, namespace, start_workflow,
@@ -22,6 +23,9 @@ use crate::cluster::{
 
 const WAIT: Duration = Duration::from_secs(20);
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(90);
+const LISTS_TIMEOUT: Duration = Duration::from_secs(90);
+/// The fewest lists that a test checks while clients work.
+const LISTS_MIN: u32 = 11;
 
 /// Each client has its own queue, so that it gets the tasks of its own workflows.
 fn queue(client: usize) -> Option<TaskQueue> {
@@ -129,13 +133,50 @@ pub(crate) async fn work(
     number
 }
 
-/// A list shows every workflow that was started before the call, and each one once.
-pub(crate) async fn look(
+/// Lists workflows at one node all the time. Each list shows every workflow that was completed before the call, and each one once.
+pub(crate) struct Lister {
+    task: JoinHandle<()>,
+    lists: Arc<AtomicU32>,
+}
+
+impl Lister {
+    pub(crate) fn spawn(
+        node: &Node<TokioRuntime>,
+        done: &Arc<AtomicU32>,
+        ends: &Arc<AtomicBool>,
+    ) -> Self {
+        let lists = Arc::<AtomicU32>::default();
+        let task = tokio::spawn(look(
+            node.clone(),
+            done.clone(),
+            ends.clone(),
+            lists.clone(),
+        ));
+        Self { task, lists }
+    }
+
+    /// Waits until it has checked enough lists. The clients work until then, however slow the machine is.
+    pub(crate) async fn await_enough_lists(&self) {
+        eventually(LISTS_TIMEOUT, async || {
+            let lists = self.lists.load(Ordering::Acquire);
+            // A task that has ended has failed, which `join` reports.
+            let is_over = lists >= LISTS_MIN || self.task.is_finished();
+            is_over.then_some(()).ok_or(lists)
+        })
+        .await;
+    }
+
+    pub(crate) async fn join(self) {
+        self.task.await.expect("every list was whole");
+    }
+}
+
+async fn look(
     node: Node<TokioRuntime>,
     done: Arc<AtomicU32>,
     ends: Arc<AtomicBool>,
-) -> u32 {
-    let mut looks = 0;
+    lists: Arc<AtomicU32>,
+) {
     while !ends.load(Ordering::Acquire) {
         let before = done.load(Ordering::Acquire) as usize;
         let listed = listed(&node, "ExecutionStatus = 'Completed'").await;
@@ -153,10 +194,9 @@ pub(crate) async fn look(
             counted as usize >= before,
             "{counted} of {before} are counted"
         );
-        looks += 1;
+        lists.fetch_add(1, Ordering::AcqRel);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    looks
 }
 
 async fn listed(node: &Node<TokioRuntime>, filter: &str) -> usize {
@@ -232,7 +272,7 @@ async fn a_shard_is_split_and_nobody_notices() {
         ))
     };
     let clients: Vec<_> = (0..3).map(client).collect();
-    let lists = tokio::spawn(look(cluster.node(1).clone(), done.clone(), ends.clone()));
+    let lister = Lister::spawn(cluster.node(1), &done, &ends);
     while done.load(Ordering::Acquire) < 30 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -286,12 +326,13 @@ async fn a_shard_is_split_and_nobody_notices() {
     })
     .await;
     until(cluster.node(1), Phase::Done).await;
+    lister.await_enough_lists().await;
     ends.store(true, Ordering::Release);
     let mut numbers = Vec::new();
     for client in clients {
         numbers.push(client.await.expect("every call succeeded"));
     }
-    assert!(lists.await.expect("every list was whole") > 10);
+    lister.join().await;
     for at in 0..3 {
         check(&cluster, at, &numbers).await;
     }
