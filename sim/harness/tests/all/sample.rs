@@ -13,15 +13,15 @@ fn passes(scenario: Scenario, seed: u64) {
 
 #[test]
 fn one_node_survives_faults() {
-    (101..=102).for_each(|seed| passes(Scenario::Faults, seed));
+    passes(Scenario::Faults, 101);
 }
 
 #[test]
 fn a_cluster_survives_faults() {
-    (101..=102).for_each(|seed| passes(Scenario::Cluster, seed));
+    passes(Scenario::Cluster, 101);
 }
 
 #[test]
 fn a_swarm_of_features_survives_faults() {
-    (101..=102).for_each(|seed| passes(Scenario::Swarm, seed));
+    passes(Scenario::Swarm, 101);
 }

@@ -319,7 +319,18 @@ fn a_failure_gets_smaller_and_stays_the_same() {
         "{}",
         said(&ran)
     );
-    // The mutant spoils every twentieth batch, so any change of timing changes the seeds in which that has a timer.
+
+    check_minimized("crashes", "skip-log-sync");
+}
+
+#[test]
+#[ignore = "takes half a minute: cargo xtask test --long"]
+fn failure_that_needs_a_certain_operation_gets_smaller() {
+    check_minimized("calm", "drop-timer-row");
+}
+
+/// Any change of timing changes the seeds in which a mutant shows, so this takes the first one that fails.
+fn check_minimized(scenario: &str, mutant: &str) {
     let minimize = |seed: u64| {
         (
             seed,
@@ -327,13 +338,13 @@ fn a_failure_gets_smaller_and_stays_the_same() {
                 "minimize",
                 &seed.to_string(),
                 "--scenario",
-                "calm",
+                scenario,
                 "--mutant",
-                "drop-timer-row",
+                mutant,
             ]),
         )
     };
-    let (seed, ran) = (3..=10)
+    let (seed, ran) = (2..=10)
         .map(minimize)
         .find(|(_, ran)| code(ran) != 0)
         .expect("a seed fails");

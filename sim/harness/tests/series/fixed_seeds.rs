@@ -20,16 +20,23 @@ fn all_pass(scenario: Scenario, seeds: RangeInclusive<u64>) {
     sample::of(seeds).for_each(|seed| _ = passes(scenario, seed));
 }
 
-/// For the scenarios with short runs. Their seeds are consecutive, since some choose a variant by the seed's remainder.
+/// For the scenarios with short runs. Their seeds take turns, since some choose a variant by the seed's remainder.
 fn some_pass(scenario: Scenario) {
     let last = if is_long() { 50 } else { 6 };
-    (1..=last).for_each(|seed| _ = passes(scenario, seed));
+    sample::rotating(1..=last, 3).for_each(|seed| _ = passes(scenario, seed));
+}
+
+/// Whether so many of these runs show something. The gate stops as soon as they have, and the long run plays the others too.
+fn has_at_least(wanted: usize, showing: impl Iterator<Item = u64>) -> bool {
+    let enough = if is_long() { usize::MAX } else { wanted };
+    showing.take(enough).count() >= wanted
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace_in_one_process() {
-    let hashes: Vec<u128> = (1..=5).map(|seed| passes(Scenario::Faults, seed)).collect();
-    let again: Vec<u128> = (1..=5).map(|seed| passes(Scenario::Faults, seed)).collect();
+    let play_seeds = || sample::of(1..=5).map(|seed| passes(Scenario::Faults, seed));
+    let hashes: Vec<u128> = play_seeds().collect();
+    let again: Vec<u128> = play_seeds().collect();
     assert_eq!(hashes, again);
     let different: std::collections::BTreeSet<_> = hashes.iter().collect();
     assert_eq!(different.len(), hashes.len());
@@ -69,7 +76,11 @@ fn conformance_passes_and_repeats() {
         passes(Scenario::Conformance, 1),
         passes(Scenario::Conformance, 1)
     );
-    all_pass(Scenario::Conformance, 2..=if is_long() { 100 } else { 14 });
+
+    let last = if is_long() { 100 } else { 14 };
+    for seed in sample::rotating(sample::of(2..=last), 4) {
+        passes(Scenario::Conformance, seed);
+    }
 }
 
 #[test]
@@ -125,7 +136,7 @@ fn a_bug_in_the_engine_costs_one_workflow_until_it_is_fixed() {
             .iter()
             .any(|event| event.what.contains("was set aside"))
     });
-    assert!(resumed.count() >= 2);
+    assert!(has_at_least(2, resumed));
 }
 
 #[test]
@@ -367,7 +378,7 @@ fn damage_is_not_served_and_a_node_that_meets_it_stops() {
             .iter()
             .any(|fatal| fatal.reason.contains("the stored state is damaged"))
     });
-    assert!(stopped.count() >= 1);
+    assert!(has_at_least(1, stopped));
 }
 
 #[test]

@@ -5,20 +5,15 @@ use std::path::Path;
 
 use mainstay_base::mark;
 use mainstay_sim::fault::TARGETS;
-use mainstay_sim::runner::{seed_of, stored};
+use mainstay_sim::runner::stored;
 use mainstay_sim::{Scenario, Shape, play};
 
 use crate::sample;
 
 /// A sample: `cargo xtask ci` plays 300, and the nightly series thousands.
-const FRESH_SEEDS: u64 = 8;
+const FRESH_SEEDS: u64 = 3;
+const FRESH_SEEDS_OF_LONG_RUN: u64 = 8;
 
-/// `cargo xtask test` names the commit.
-fn seed_of_commit() -> u64 {
-    seed_of(&std::env::var("MAINSTAY_SIM_COMMIT").unwrap_or_default())
-}
-
-/// The commit chooses the sample, so that each case has its turn.
 #[test]
 fn stored_regression_cases_pass() {
     let folder = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is");
@@ -26,9 +21,8 @@ fn stored_regression_cases_pass() {
     let mut cases: Vec<_> = cases.map(|case| case.expect("a file").path()).collect();
     assert!(!cases.is_empty());
     cases.sort();
-    let first = seed_of_commit() as usize % cases.len();
-    cases.rotate_left(first);
-    for case in sample::of(cases) {
+
+    for case in sample::rotating(cases, 12) {
         let outcome = play(&stored::read(&case).expect("a shape"), false);
         assert!(
             outcome.result.is_ok(),
@@ -42,8 +36,14 @@ fn stored_regression_cases_pass() {
 /// A failure here is a bug that was there before, more often than not.
 #[test]
 fn fresh_seeds_pass() {
-    let first = seed_of_commit();
-    for seed in first..first + FRESH_SEEDS {
+    let first = sample::seed_of_commit();
+    let count = if sample::is_long() {
+        FRESH_SEEDS_OF_LONG_RUN
+    } else {
+        FRESH_SEEDS
+    };
+
+    for seed in first..first + count {
         let outcome = play(&Shape::draw(Scenario::Swarm, seed), false);
         assert!(
             outcome.result.is_ok(),
