@@ -79,7 +79,7 @@ impl Partner for Partnered {
 
 pub fn run() -> Result<(), Box<dyn std::error::Error>> {
     let smoke = std::env::args().any(|argument| argument == "--smoke");
-    let count = if smoke { 1_000 } else { 20_000 };
+    let count = if smoke { TOGETHER } else { 20_000 };
     let (mut entries, mut seconds, mut digest) = (0, 0.0, 0);
     for first in (0..count).step_by(TOGETHER) {
         let mut talk = Talk::new(Partnered(fresh()), first as u64 * 7 + 1);

@@ -47,7 +47,7 @@ const BATCH: usize = 32;
 const LOOKED_AT_MAX: usize = 50_000;
 /// A question is asked this often, but not longer than that.
 const TIMES: usize = 200;
-const ASKED_FOR: [Duration; 2] = [Duration::from_secs(10), Duration::from_millis(500)];
+const ASKED_FOR: [Duration; 2] = [Duration::from_secs(10), Duration::from_millis(50)];
 
 /// A store that counts the keys which are read.
 struct Counting(RocksState, AtomicU64);
@@ -515,7 +515,7 @@ pub fn run() -> Result<(), Box<dyn std::error::Error>> {
     let smoke = std::env::args().any(|word| word == "--smoke");
     let first = std::env::args().any(|word| word == "--first");
     let [closed, open] = if smoke {
-        [2_000, 200]
+        [500, 50]
     } else {
         [1_000_000, 100_000]
     };

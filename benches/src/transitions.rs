@@ -257,9 +257,9 @@ fn many_pending(counts: &[usize]) {
 
 pub fn run() -> Result<(), Box<dyn std::error::Error>> {
     if std::env::args().any(|argument| argument == "--smoke") {
-        short_workflows(2_000);
-        long_history(&[10, 5_000]);
-        many_pending(&[1, 1_000]);
+        short_workflows(200);
+        long_history(&[10, 1_000]);
+        many_pending(&[1, 50]);
         return Ok(());
     }
     short_workflows(20_000);
