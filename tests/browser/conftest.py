@@ -9,7 +9,18 @@ from temporalio.worker import Worker
 from chromium import Chromium, executable
 from shop import ACTIVITIES, QUEUE, WORKFLOWS
 from support import Server, free_port
+from support.long_suite import in_turn
 from support.server import KEEPS_CONNECTIONS
+
+IN_EVERY_GATE = ("test_codec_input.py", "test_login.py")
+"""They guard against faults of access."""
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Each page costs seconds in Chromium, so the gate runs every other test."""
+    for number, item in enumerate(items):
+        if item.path.name not in IN_EVERY_GATE:
+            item.add_marker(in_turn(number, one_in=2))
 
 
 @pytest.fixture(scope="session")

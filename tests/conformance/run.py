@@ -5,7 +5,7 @@
     tests/venv python tests/conformance/run.py timer signal         these areas
     tests/venv python tests/conformance/run.py timer/cancel         this scenario, with its differences
     tests/venv python tests/conformance/run.py --sample             quick scenarios of every area: those in sample.txt
-    tests/venv python tests/conformance/run.py --rest               all the others
+    tests/venv python tests/conformance/run.py --rest               all the others; with MAINSTAY_SAMPLE_COMMIT an eighth of the walks
     tests/venv python tests/conformance/run.py --all
     tests/venv python tests/conformance/run.py --only activity/max_attempts --show
     tests/venv python tests/conformance/run.py --cluster timer signal             against one of three nodes
@@ -37,6 +37,7 @@ sys.path.insert(0, str(HERE.parent))
 
 from conformance import registry  # noqa: E402
 from support import Server, TimeSkippingServer, free_port  # noqa: E402 (the line above makes it importable)
+from support.sample import has_turn  # noqa: E402
 
 DYNAMIC_CONFIG = {
     "frontend.WorkflowTimeSkippingEnabled": "false",
@@ -57,6 +58,9 @@ SWITCHES = {
     "frontend.WorkflowTimeSkippingEnabled": "true",
 }
 """For a second server, since other scenarios show that these are off by default."""
+
+WALKS = ("random", "walk")
+"""The areas whose scenarios are drawn from seeds."""
 
 TIMING = "timing: "
 """Begins the reason of a scenario that differs or not with the speed of the machine; such may pass."""
@@ -93,6 +97,12 @@ def sample(known: dict[str, registry.Scenario]) -> set[str]:
     return names
 
 
+def walks_of_other_commits(known: dict[str, registry.Scenario]) -> set[str]:
+    """The walks are the largest part of the work, so the gate's commit chooses some of them."""
+    walks = sorted(name for name, scenario in known.items() if scenario.area in WALKS)
+    return {name for number, name in enumerate(walks) if not has_turn(number, one_in=8)}
+
+
 def select(args: argparse.Namespace, gated: list[str]) -> list[registry.Scenario]:
     registry.load(HERE / "conformance" / "scenarios", HERE / "golden")
     known, names = registry.SCENARIOS, set()
@@ -103,6 +113,8 @@ def select(args: argparse.Namespace, gated: list[str]) -> list[registry.Scenario
         names.update(found)
     if args.sample or args.rest:
         names = names & sample(known) if args.sample else names - sample(known)
+    if args.rest:
+        names -= walks_of_other_commits(known)
     if not names:
         raise SystemExit(f"none of these scenarios is in the {'sample' if args.sample else 'rest'}")
     return [known[name] for name in sorted(names)]

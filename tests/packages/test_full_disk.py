@@ -7,6 +7,7 @@ import pytest
 from machine import WITHIN_S, Machine, Root
 from support import until
 from support.disks import small_disk
+from support.long_suite import in_turn
 from test_service import ADDRESS, DATA, show
 from work import RESULT
 
@@ -28,6 +29,7 @@ def fill(machine: Machine, mib: int) -> None:
     machine.run("sh", "-c", f"head --bytes={mib}M /dev/zero > {FILLER}", check=False)
 
 
+@in_turn(3, one_in=4)
 def test_work_is_refused_and_goes_on_when_there_is_room(machine: Machine, the: Callable[[str], Path]) -> None:
     machine.run("dpkg", "--install", machine.copy_in(the("*.deb")))
     for order in ("waits", "crash"):

@@ -14,7 +14,7 @@ from machine import WITHIN_S, Machine, Root
 from manual import Page, Terminal
 from network import Network
 from support import until
-from support.long_suite import long
+from support.long_suite import in_turn, long
 
 NODES = ("a", "b", "c")
 START_ORDER = "temporal workflow start --type Order --task-queue orders --workflow-id order-17"
@@ -79,6 +79,7 @@ def test_install(site: dict[str, Terminal], the: Callable[[str], Path]) -> None:
             page.take("Share a lock file between platforms")
 
 
+@in_turn(0, one_in=4)
 def test_security(site: dict[str, Terminal]) -> None:
     page, desk = Page("security.md"), site["desk"]
     for terminal in site.values():
@@ -133,6 +134,7 @@ def archive(terminal: Terminal, start: str) -> dict[str, str]:
     return {"2026-12-18T11:59": datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.%f")}
 
 
+@in_turn(1, one_in=4)
 def test_backups(site: dict[str, Terminal]) -> None:
     page, node = Page("backups.md", "restoring.md"), site["desk"]
     for terminal in site.values():

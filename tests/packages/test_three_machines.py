@@ -8,6 +8,7 @@ from pathlib import Path
 from machine import WITHIN_S, Machine, Root
 from network import Network
 from support import server, until
+from support.long_suite import in_turn
 from work import RESULT
 
 DATA = "/var/lib/mainstay/cluster"
@@ -39,6 +40,7 @@ def set_up(machine: Machine, name: str, deb: Path, certs: Path) -> None:
     machine.run("systemctl", "restart", "mainstay")
 
 
+@in_turn(2, one_in=4)
 def test_a_cluster_by_the_service_files_alone(clean: Path, tmp_path: Path, the: Callable[[str], Path]) -> None:
     names = ["a", "b", "c"]
     certificates(tmp_path, names)

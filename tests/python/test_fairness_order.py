@@ -7,6 +7,7 @@ from test_backups import done, mainstay
 from wire_calls import Wire, wire_to
 
 KEY = {"fairness_key": "customer"}
+ACTIVITIES_PER_RUN = 50
 
 
 def taken(w: Wire, queue: str, count: int) -> list[str]:
@@ -33,8 +34,14 @@ def test_order_holds_beyond_the_window_of_a_shard(server: Server) -> None:
 
 def test_full_key_delays_none_of_many_others(server: Server) -> None:
     keys = [*map(str, range(1_024)), *["hog"] * 300, *map(str, range(1_024, 1_424))]
+    activities = list(enumerate(keys))
+
+    # The server's only shard has all tasks. They belong to many runs, since each change of a run costs in proportion to its pending activities.
     with wire_to(server) as w:
-        w.start()
-        w.turn(*[w.activity(str(at), priority={"fairness_key": key}, start_to_close_timeout=600) for at, key in enumerate(keys)])
+        for first in range(0, len(keys), ACTIVITIES_PER_RUN):
+            w.start(f"wf{first}")
+            of_run = activities[first : first + ACTIVITIES_PER_RUN]
+            w.turn(*[w.activity(str(at), priority={"fairness_key": key}, start_to_close_timeout=600) for at, key in of_run])
+
         done(mainstay("task-queue", "limit", "--task-queue", w.tq, "--max-running-per-key", "1", "--address", server.address))
         assert {keys[int(at)] for at in taken(w, w.tq, 1_425)} == set(keys)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from support import Server
+from support.long_suite import in_turn
 from temporalio.api.common.v1 import WorkflowType
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import StartWorkflowExecutionRequest
@@ -39,6 +40,7 @@ async def test_what_cannot_be_is_refused(client: Client, filter: str, why: str) 
         assert refused.value.message == f"invalid query: invalid expression: {why}"
 
 
+@in_turn(0, one_in=4)
 async def test_a_count_of_too_many_groups_is_refused_at_once(tmp_path: Path) -> None:
     with Server(data_dir=tmp_path / "data", log=tmp_path / "server.log") as server:
         client, calls = await Client.connect(server.address), asyncio.Semaphore(200)

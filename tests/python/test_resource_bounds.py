@@ -13,6 +13,7 @@ from billing import create_endpoint
 from large_payloads import RAISED
 from plain_client import HOUR, PlainClient, is_refused, metric, payloads, size_mib
 from support import Server, free_port, until
+from support.long_suite import in_turn, rotating
 from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest, OperatorServiceStub
 from temporalio.client import Client
 from test_backups import mainstay, refused
@@ -24,7 +25,7 @@ def server_in(scratch: Path, *flags: str) -> Server:
     return Server(*flags, data_dir=scratch / "data", log=scratch / "log")
 
 
-@pytest.mark.parametrize(("size", "times"), [(1_500_000, 720), (1, 525_600)])
+@pytest.mark.parametrize(("size", "times"), rotating([(1_500_000, 720), (1, 525_600)]))
 def test_backfill_is_paced_also_after_a_kill(tmp_path: Path, size: int, times: int) -> None:
     with server_in(tmp_path, "--namespace", "other") as server:
         client = PlainClient(server)
@@ -97,6 +98,7 @@ async def test_hung_endpoints_share_the_files_of_the_node_also_after_a_start(tmp
         assert server.open_files() < 100
 
 
+@in_turn(2, one_in=4)
 async def test_calls_to_an_endpoint_without_workers_stay_within_their_memory_after_a_start(tmp_path: Path) -> None:
     with server_in(tmp_path, *OPERATIONS) as server:
         client = PlainClient(server)
@@ -174,7 +176,7 @@ def test_backlog_of_a_namespace_that_is_registered_again_is_reported(tmp_path: P
             OperatorServiceStub(channel).DeleteNamespace(DeleteNamespaceRequest(namespace="again"))
 
 
-@pytest.mark.parametrize(("method", "order"), [("CountWorkflowExecutions", ""), ("ListWorkflowExecutions", " ORDER BY HistoryLength")])
+@pytest.mark.parametrize(("method", "order"), rotating([("CountWorkflowExecutions", ""), ("ListWorkflowExecutions", " ORDER BY HistoryLength")]))
 def test_scan_ends_when_its_caller_has_gone(tmp_path: Path, method: str, order: str) -> None:
     query = " OR ".join(f"WorkflowId BETWEEN 'x{number}' AND 'y'" for number in range(2_400))
     with Server(log=tmp_path / "log") as server:

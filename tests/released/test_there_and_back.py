@@ -33,6 +33,7 @@ from kill.load import Activities, Clients, Steps
 from recording import Recording, first_release_with, kill, level_of, recordings, start, version_of
 from rolling import RollingCluster
 from support import Server, binary, eventually
+from support.long_suite import LONG, rotating
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
@@ -41,17 +42,23 @@ OLD = os.environ.get("MAINSTAY_RELEASED_BIN", "")
 TURNS = int(os.environ.get("MAINSTAY_RELEASED_TURNS", "3"))
 OLD_VERSION = version_of(OLD) if OLD else ""
 OLD_LEVEL = level_of(OLD_VERSION) if OLD else 0
-IN_FLIGHT = 16
+IN_FLIGHT = 16 if LONG else 6
+CALL_PAUSE_S = 0.02 if LONG else 0.1
 PAUSES_S = (0.1, 1.0)
 SETTLE_S = 60.0
 
 needs_old = pytest.mark.skipif(not OLD, reason="MAINSTAY_RELEASED_BIN names no released server; `cargo xtask released` builds it")
 
 
+def recordings_of_old_release() -> list[object]:
+    """The gate has those of the release's own level, and one of the earlier ones."""
+    earlier = [recording for recording in recordings() if recording.level < OLD_LEVEL]
+    own = [recording for recording in recordings() if recording.level == OLD_LEVEL]
+    return [*rotating(earlier), *own]
+
+
 @needs_old
-@pytest.mark.parametrize(
-    "recording", [recording for recording in recordings() if recording.level <= OLD_LEVEL], ids=lambda recording: recording.name
-)
+@pytest.mark.parametrize("recording", recordings_of_old_release(), ids=lambda recording: recording.name)
 async def test_an_earlier_release_opens_what_this_one_left(tmp_path: Path, recording: Recording) -> None:
     """Each server works on the directories for a while and is killed; the next one finds what the last one told."""
     recording.unpack(tmp_path)
@@ -197,7 +204,7 @@ async def call_until(ended: asyncio.Event, client: Client, name: str) -> list[st
             except RPCError as error:
                 failed.append(f"{call}: {error.status.name} {error}")
         sent += 1
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(CALL_PAUSE_S)
     events = [event.workflow_execution_signaled_event_attributes for event in (await handle.fetch_history()).events[1:]]
     there = [json.loads(event.input.payloads[0].data) for event in events if event.signal_name]
     say(f"{sent} signals one after the other")

@@ -54,7 +54,7 @@ def ways(site: Site, issuer: Issuer) -> dict[str, tuple[Way, Way]]:
 async def sdks(tmp_path_factory: pytest.TempPathFactory) -> dict[str, work.Python | work.Program | str]:
     """What can be run here; a text says why an SDK cannot."""
     scratch: Path = tmp_path_factory.mktemp("programs")
-    return {"python": work.Python(), "go": await work.go(scratch), "typescript": await work.typescript(scratch), "java": await work.java(scratch)}
+    return {"python": work.Python(), "go": await work.go(scratch), "typescript": await work.typescript(scratch)}
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Authorities and certificates are replaced on three nodes while 1,000 workflows run: no call fails, and then only the new ones are believed."""
+"""Authorities and certificates are replaced on three nodes while workflows run: no call fails, and then only the new ones are believed."""
 
 import asyncio
 import shutil
@@ -10,12 +10,15 @@ from pathlib import Path
 import work
 from secured import TAKES_WITHIN_S, Node, Site, Way, refused, shown
 from support import eventually, until
+from support.long_suite import LONG
 from temporalio.service import RPCError
 
 PUBLIC = ["ca.crt", "client-ca.crt", "peer-ca.crt"]
-WORKFLOWS = 1_000
-AT_ONCE = 5
+WORKFLOWS = 1_000 if LONG else 100
+AT_ONCE = 5 if LONG else 1
 """Callers at each node."""
+PAUSE_S = 0 if LONG else 0.05
+"""After each workflow. Without it, callers use all the CPU that they can get."""
 WITHIN_S = 120.0
 
 
@@ -63,6 +66,7 @@ class Caller:
             except RPCError as error:
                 self.failed.append(f"{error.status.name} {error}")
             self.count += 1
+            await asyncio.sleep(PAUSE_S)
 
 
 async def connect_again(callers: list[Caller]) -> None:

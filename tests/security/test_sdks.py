@@ -10,25 +10,33 @@ from pathlib import Path
 import pytest
 import work
 from secured import Site, Way, shown
+from support.long_suite import in_turn
 from temporalio.client import Client
 from temporalio.service import TLSConfig
 
 SDKS = ["python", "go", "typescript"]
 CREDENTIALS = ["key", "token", "certificate"]
-# Each process of Java costs seconds.
-PAIRS = [(name, credentials) for name in SDKS for credentials in CREDENTIALS] + [("java", "key")]
+PAIRS = [(name, credentials) for name in SDKS for credentials in CREDENTIALS]
 TEMPORAL = shutil.which("temporal", path=str(Path(sys.executable).parent)) or shutil.which("temporal")
+
+
+async def check_work(sdk: work.Python | work.Program | str, for_worker: Way, for_client: Way, queue: str) -> None:
+    """The worker's credentials let it work, and nothing else; those of the client let it start and ask."""
+    if isinstance(sdk, str):
+        pytest.skip(sdk)
+    async with sdk.worker(for_worker, queue):
+        assert await sdk.use(for_client, queue) == work.OUTCOME
 
 
 @pytest.mark.parametrize(("name", "credentials"), PAIRS)
 async def test_work_is_done(sdks: dict, ways: dict[str, tuple[Way, Way]], name: str, credentials: str, queue: str) -> None:
-    """The worker's credentials let it work, and nothing else; those of the client let it start and ask."""
-    sdk = sdks[name]
-    if isinstance(sdk, str):
-        pytest.skip(sdk)
-    for_worker, for_client = ways[credentials]
-    async with sdk.worker(for_worker, queue):
-        assert await sdk.use(for_client, queue) == work.OUTCOME
+    await check_work(sdks[name], *ways[credentials], queue)
+
+
+@in_turn(0, one_in=4)
+async def test_work_is_done_in_java(tmp_path: Path, ways: dict[str, tuple[Way, Way]], queue: str) -> None:
+    """Its build and each of its processes cost seconds, so it has only one kind of credentials."""
+    await check_work(await work.java(tmp_path), *ways["key"], queue)
 
 
 async def test_three_nodes(tmp_path: Path, sdks: dict) -> None:

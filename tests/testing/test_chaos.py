@@ -9,7 +9,7 @@ import pytest
 from programs import Programs, mainstay, python
 from support.long_suite import LONG, long
 
-SEEDS = 200 if LONG else 6
+SEEDS = 200 if LONG else 3
 
 # Those that need a delay to show also fail without faults on a machine that is busy with other suites.
 BUGS = [

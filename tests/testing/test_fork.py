@@ -10,6 +10,7 @@ import changed
 import pytest
 from programs import mainstay
 from support import Server
+from support.long_suite import has_turn
 from temporalio import workflow
 from temporalio.api.enums.v1 import EventType
 from temporalio.api.workflowservice.v1 import UnpauseWorkflowExecutionRequest
@@ -58,7 +59,10 @@ async def finish(run: WorkflowHandle, history: WorkflowHistory, event: int) -> s
 
 
 async def test_a_fork_at_every_event_ends_as_the_original_did(source: Server, history: WorkflowHistory, target: Client) -> None:
-    for event in history.events:
+    sample = [event for event in history.events if has_turn(event.event_id, one_in=5)]
+    assert sample
+
+    for event in sample:
         ran = await fork(source, "--at", event.event_id, "--to-namespace", "forks", "--run", "--reapply")
         assert ran.returncode == 0, f"{event.event_id}: {ran.stderr}"
         kept = int(re.search(rf"^{ORIGINAL} goes on .* from event (\d+)", ran.stdout, re.M).group(1))

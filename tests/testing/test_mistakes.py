@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from programs import mainstay, python
-from support.long_suite import LONG, long
+from support.long_suite import LONG, long, rotating
 from test_chaos import passes
 
 MISTAKES = {
@@ -26,7 +26,9 @@ def test_mistake_is_found_within_twenty_seeds(tmp_path: Path, mistake: str, ids:
     is_found(tmp_path, mistake, ids, *["--fail-activities"] * (MISTAKES[mistake][0] == "fail"))
 
 
-@pytest.mark.parametrize(("mistake", "ids"), [("update_charges_twice", "short"), ("compensation_registered_late", "uuid"), ("set_order", "nanoid")])
+@pytest.mark.parametrize(
+    ("mistake", "ids"), rotating([("update_charges_twice", "short"), ("compensation_registered_late", "uuid"), ("set_order", "nanoid")])
+)
 def test_mistake_is_found_by_its_fault(tmp_path: Path, mistake: str, ids: str) -> None:
     is_found(tmp_path, mistake, ids, "--only", MISTAKES[mistake][0].split("|")[0])
 

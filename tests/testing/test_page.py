@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from programs import TESTS, environment, mainstay
 from support import Server, binary
-from support.long_suite import long
+from support.long_suite import in_turn, long
 from support.pages import Page
 from temporalio.client import Client
 
@@ -49,6 +49,7 @@ def edit(project: Path, old: str, new: str) -> None:
     (project / "order.py").write_text(code.replace(old, new))
 
 
+@in_turn(3, one_in=4)
 def test_a_server_that_the_tests_start_gets_the_faults(project: Path) -> None:
     ran = mainstay("test", "--only", "again", "--repeats", 0, "--", "pytest", "test_trial.py", cwd=project)
     assert ran.returncode == 1 and 'Order order-2: differing result: {"charged":40}' in ran.stdout, ran.stdout + ran.stderr

@@ -4,7 +4,7 @@ Nodes are killed, lose their disks, are paused, cut off, replaced and restarted.
 that kills a single server: nothing acknowledged is lost, nothing runs twice.
 
     MAINSTAY_CLUSTER_LONG=1           everything, until 2,000 workflows were started; else what fits into a minute and a half
-    MAINSTAY_CLUSTER_WORKFLOWS=20     workflows in flight
+    MAINSTAY_CLUSTER_WORKFLOWS=10     workflows in flight
     MAINSTAY_CLUSTER_SEED=N           other choices
     MAINSTAY_CLUSTER_KEEP=DIR         keep data, ledger and logs there
 """
@@ -28,10 +28,11 @@ from .go_worker import build, is_possible, replay
 from .loads import Loads, workers
 from .nodes import Balancer, Nodes
 
-IN_FLIGHT = int(os.environ.get("MAINSTAY_CLUSTER_WORKFLOWS", 60 if LONG else 20))
+IN_FLIGHT = int(os.environ.get("MAINSTAY_CLUSTER_WORKFLOWS", 60 if LONG else 10))
 SEED = int(os.environ.get("MAINSTAY_CLUSTER_SEED", 7))
 WORKFLOWS = 2000
 KILL_EVERY_S = 5.0
+PROBE_PAUSE_S = 0.05 if LONG else 0.5
 SETTLE_S = 120.0
 
 
@@ -48,7 +49,7 @@ async def probe(client: Client, gaps: list[float]) -> None:
         gaps.append(time.monotonic() - began)
         if gaps[-1] > 3.0:
             say(f"an answer took {gaps[-1]:.1f} s")
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(PROBE_PAUSE_S)
 
 
 async def short(faults: Faults, rng: random.Random) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import grpc
 import pytest
 from support import until
+from support.long_suite import rotating
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from test_backups import done, mainstay
 from test_data_directory import halve
@@ -29,7 +30,7 @@ def flip_within(directory: Path, texts: list[bytes]) -> None:
     table.write_bytes(content)
 
 
-@pytest.mark.parametrize("damaged", ["payload", "applied position", "footer"])
+@pytest.mark.parametrize("damaged", rotating(["payload", "applied position", "footer"]))
 def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path, damaged: str) -> None:
     nodes, accepted = Nodes(3, tmp_path), {}
     victim, directory = nodes.servers[2], nodes.directory("node-3")

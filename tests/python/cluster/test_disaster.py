@@ -16,7 +16,7 @@ from kill import judge
 from kill.ledger import Attempt, Ledger
 from kill.load import Book, insist
 from support import eventually
-from support.long_suite import long
+from support.long_suite import LONG, long
 from temporalio.client import Client
 
 from .go_worker import build, is_possible
@@ -27,7 +27,7 @@ from .test_archive import archived, status
 from .test_backups import WITHIN_S, backup
 from .test_members import done, start
 
-IN_FLIGHT = 20
+IN_FLIGHT = 20 if LONG else 10
 WORKS_S = 4.0
 """So long there is load while the archive is written, and again after the moment that counts."""
 SEED = 11
@@ -81,7 +81,7 @@ async def of_promises(client: Client, told: Book, later: Book, ran: Counter, rep
     return breaches + judge.of_results(now) + await judge.of_server(client, now, ran, replays)
 
 
-@pytest.mark.parametrize("size", [pytest.param(1, marks=long), 5])
+@pytest.mark.parametrize("size", [1, pytest.param(5, marks=long)])
 async def test_what_was_acknowledged_goes_on_in_a_cluster_of_another_size(tmp_path: Path, size: int) -> None:
     for name in ("old", "new", "archive"):
         (tmp_path / name).mkdir()

@@ -10,7 +10,7 @@ import pytest
 from plain_client import PlainClient, is_refused, payloads, size_mib
 from support import Server, until
 from support.disks import small_disk
-from support.long_suite import long
+from support.long_suite import in_turn, long, rotating
 
 from .nodes import Nodes
 from .test_full_disk import applied, filled, groups_of
@@ -76,7 +76,8 @@ def test_full_disk_accepts_results_and_holds_tasks_and_schedules(tmp_path: Path,
 
 
 @pytest.mark.parametrize(("count", "mib", "size"), [
-    (1, 400, 200_000), (3, 330, 1_000_000), *(pytest.param(count, 1_200, size, marks=long) for count in (1, 3) for size in (200_000, 1_000_000))])
+    *rotating([(1, 400, 200_000), (3, 330, 1_000_000)]),
+    *(pytest.param(count, 1_200, size, marks=long) for count in (1, 3) for size in (200_000, 1_000_000))])
 def test_disk_that_clients_fill_is_freed_by_a_bulk_delete(tmp_path: Path, count: int, mib: int, size: int) -> None:
     with on_small_disks(tmp_path, count, mib) as (servers, disks):
         client, accepted, last_accepted = PlainClient(servers[0]), 0, time.monotonic()
@@ -146,7 +147,7 @@ def test_result_that_a_full_disk_has_refused_is_awaited_before_its_timeout(tmp_p
         client.call("RespondActivityTaskCompleted", **result)
 
 
-@pytest.mark.parametrize("leader", [pytest.param("same", marks=long), "new"])
+@pytest.mark.parametrize("leader", [pytest.param("same", marks=long), pytest.param("new", marks=in_turn(2, one_in=4))])
 def test_follower_that_is_full_of_deleted_workflows_makes_room_for_its_snapshot(tmp_path: Path, leader: str) -> None:
     with on_small_disks(tmp_path, 3, 400, lambda command: [*command, "--shards", "1", "--disk-budget", "64MiB"]) as (servers, disks):
         client, away = PlainClient(servers[0]), servers[2]

@@ -11,7 +11,7 @@ import grpc
 import pytest
 from support import until
 from support.disks import small_disk
-from support.long_suite import long
+from support.long_suite import in_turn, long
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import CountWorkflowExecutionsRequest, DeleteWorkflowExecutionRequest
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
@@ -65,6 +65,7 @@ def cluster(tmp_path: Path) -> Iterator[tuple[Nodes, list[WorkflowServiceStub]]]
         yield nodes, [WorkflowServiceStub(channel) for channel in channels]
 
 
+@in_turn(1, one_in=4)
 def test_the_others_go_on_beside_a_full_disk(cluster: tuple[Nodes, list[WorkflowServiceStub]], tmp_path: Path) -> None:
     nodes, stubs = cluster
     accepted = {}

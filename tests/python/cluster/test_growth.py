@@ -1,11 +1,11 @@
 """A cluster grows from one node under load, with no shard command and no failed call. The long suite goes to nine nodes."""
 
 import asyncio
-import os
 from collections import Counter
 from pathlib import Path
 
 from support import until
+from support.long_suite import LONG
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
@@ -14,7 +14,8 @@ from .test_members import done
 from .test_split import Child, Patient, double, keep_on, under_way
 
 # Nodes, and the shards that they get.
-STEPS = [(3, 3), (5, 10), (9, 18)] if os.environ.get("MAINSTAY_CLUSTER_LONG") else [(3, 3)]
+STEPS = [(3, 3), (5, 10), (9, 18)] if LONG else [(3, 3)]
+FIRST_CALLERS = 4 if LONG else 2
 FLAGS = ["--shards", "1", "--scaling-delay", "2s"]
 SLOTS = 16_384
 
@@ -43,7 +44,7 @@ async def test_cluster_grows_from_one_node(tmp_path: Path) -> None:
         nodes.start()
         client = await Client.connect(nodes.servers[0].address)
         async with Worker(client, task_queue=queue, workflows=[Patient, Child], activities=[double], workflow_runner=UnsandboxedWorkflowRunner()):
-            load = [asyncio.create_task(keep_on(client, queue, number * 100_000, ends, slowest)) for number in range(4)]
+            load = [asyncio.create_task(keep_on(client, queue, number * 100_000, ends, slowest)) for number in range(FIRST_CALLERS)]
             await under_way(client, queue)
             for count, shards in STEPS:
                 await asyncio.to_thread(grow, nodes, count, shards)

@@ -10,10 +10,12 @@ from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionRequest, 
 from temporalio.client import Client
 
 from support import until
+from support.long_suite import LONG
 
 from .nodes import Nodes
 
 WORKFLOWS = 40
+START_PAUSE_S = 0.05 if LONG else 0.2
 # So long after a change of members, leaders are spread over the nodes again: a drained one must then get nothing back.
 LEADERS_SETTLE_S = 3
 
@@ -46,7 +48,7 @@ async def keep_starting(client: Client, started: list[int]) -> None:
     while True:
         await start(client, f"w-{len(started)}")
         started.append(len(started))
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(START_PAUSE_S)
 
 
 async def test_members_come_and_go(tmp_path):

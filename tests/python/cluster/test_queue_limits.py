@@ -9,7 +9,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from support import eventually
-from support.long_suite import LONG
+from support.long_suite import LONG, in_turn
 from temporalio import activity
 from temporalio.api.workflowservice.v1 import ListWorkersRequest
 from temporalio.client import Client
@@ -62,6 +62,7 @@ class Ledger:
         return (self.busy_s - before) / (time.monotonic() - began) / LIMIT
 
 
+@in_turn(0, one_in=4)
 async def test_a_limit_holds_under_kills_and_splits(tmp_path: Path) -> None:
     nodes, ledger = Nodes(3, tmp_path), Ledger()
 

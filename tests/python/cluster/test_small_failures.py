@@ -12,6 +12,7 @@ import grpc
 import pytest
 from plain_client import PlainClient, metric
 from support import Server, free_port, until
+from support.long_suite import in_turn
 from test_backups import done, mainstay, refused
 
 from .nodes import Nodes
@@ -90,6 +91,7 @@ def set_bootstrap_expect(server: Server, *flag: str) -> None:
     server._command[at : at + 2] = flag
 
 
+@in_turn(3, one_in=4)
 def test_survivors_stay_ready_while_a_shard_has_no_quorum(cluster_of: Callable[..., Cluster]) -> None:
     cluster = cluster_of(5, shards=10)
     cluster.start_whole()

@@ -1,6 +1,6 @@
 """Shards are split under load from unmodified SDK workers: no call fails, no workflow is lost, and each gets what it was sent once.
 
-    MAINSTAY_SPLITS=2            how many shards are split, one after the other
+    MAINSTAY_SPLITS=2            how many shards are split, one after the other; the gate splits one
 """
 
 import asyncio
@@ -17,12 +17,13 @@ from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from support import eventually
+from support.long_suite import LONG
 
 from .nodes import Nodes, OneShard
 from .test_backups import backup
 from .test_members import done, refused
 
-SPLITS = int(os.environ.get("MAINSTAY_SPLITS", 2))
+SPLITS = int(os.environ.get("MAINSTAY_SPLITS", 2 if LONG else 1))
 AT_ONCE = 12
 
 
