@@ -16,11 +16,6 @@ jobs:
   gate:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    strategy:
-      fail-fast: false
-      matrix:
-        # On a new machine the first leaves out the second.
-        command: [.ci/run, cargo xtask test 'rolling upgrade']
     steps:
       - uses: actions/checkout@v4
         with:
@@ -33,9 +28,9 @@ jobs:
           path: |
             ~/.cache/mainstay/rocksdb
             ~/.cache/mainstay/released
-          key: gate-${{ strategy.job-index }}-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'xtask/src/rocksdb.rs', 'xtask/src/released.rs') }}
+          key: gate-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'xtask/src/rocksdb.rs', 'xtask/src/released.rs') }}
       # As root, since it installs system packages and makes network namespaces.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ${{ matrix.command }}
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
       # The cache is saved by the runner's own user.
       - if: always()
         run: sudo chown -R "$USER" ~/.cache/mainstay

@@ -187,6 +187,14 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
     ] {
         let of_tier = || suites.iter().filter(|suite| suite.tier == tier);
         let is_named = tier == Tier::Quick && selection.has_step(SERVER);
+
+        // The end of the server's build leaves cores idle, so what does not depend on it starts first.
+        let (independent, dependent): (Vec<&Suite>, Vec<&Suite>) = of_tier()
+            .copied()
+            .partition(|suite| suite.needs == Needs::Nothing);
+        let mut scheduler = Scheduler::new(limit);
+        scheduler.add(independent.iter().map(|suite| job(suite, &xtask, None)));
+
         let mut server = given.clone();
         if server.is_none() && (is_named || of_tier().any(|suite| suite.takes_server())) {
             report.run(step, |_| {
@@ -196,13 +204,14 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
                 return Ok(());
             }
         }
+
         if suites.len() == 1 {
-            of_tier().for_each(|suite| {
-                report.run(suite.name, |counts| suite.run(server.as_deref(), counts))
-            });
+            for suite in dependent {
+                report.run(suite.name, |counts| suite.run(server.as_deref(), counts));
+            }
         } else if of_tier().next().is_some() {
-            let mut scheduler = Scheduler::new(limit);
-            scheduler.add(of_tier().map(|suite| job(suite, &xtask, server.as_deref())));
+            let server = server.as_deref();
+            scheduler.add(dependent.iter().map(|suite| job(suite, &xtask, server)));
             scheduler.run(|finished| note(finished, &selection, report));
         }
     }
@@ -350,6 +359,14 @@ mod tests {
             chosen(&["--rest", "--skip", "rust"]).is_err()
                 && chosen(&["--rest", "--skip"]).is_err()
         );
+    }
+
+    /// A suite that runs alone is not given to the scheduler, and so it must not be one that starts there before the server's build.
+    #[test]
+    fn only_compilers_start_before_the_server_is_built() {
+        for suite in SUITES.iter().filter(|suite| suite.needs == Needs::Nothing) {
+            assert!(!suite.is_named() && !suite.takes_server(), "{}", suite.name);
+        }
     }
 
     #[test]

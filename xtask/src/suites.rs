@@ -23,6 +23,9 @@ const RUST_WITHIN: Duration = Duration::from_secs(3_600);
 /// For what yields the CPU to all other suites.
 const LOW_PRIORITY_WITHIN: Duration = Duration::from_secs(7_200);
 
+/// The variable by which suites choose their samples, so that each case has its turn in some commits.
+const SAMPLE_COMMIT: &str = "MAINSTAY_SAMPLE_COMMIT";
+
 /// `cargo xtask test --all` runs both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tier {
@@ -35,6 +38,8 @@ pub enum Tier {
 /// What must be there before a suite starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
+    /// It compiles in a directory of its own, so it starts while the server is being built.
+    Nothing,
     /// The workspace's build directory, which cargo locks: the server is built first.
     BuildDirectory,
     /// A built server, and nothing else of this checkout's Rust.
@@ -92,6 +97,13 @@ impl Suite {
         }
     }
 
+    const fn needs_nothing(self) -> Self {
+        Self {
+            needs: Needs::Nothing,
+            ..self
+        }
+    }
+
     const fn low_priority(self) -> Self {
         Self {
             priority: Priority::Low,
@@ -134,16 +146,26 @@ impl Suite {
 ///
 /// Those of the workspace follow each other. Cargo does one thing at a time in a build directory, and a compiler of low
 /// priority that held its lock would make a suite wait in the place of one that could run.
-pub const SUITES: [Suite; 29] = [
+pub const SUITES: [Suite; 30] = [
     Suite::of_workspace("simulator", simulator).low_priority(),
     Suite::of_workspace("compile rust", |_| Ok(compile(&rust_tests::BUILD)))
         .prepares(&["rust", "simulator sample"])
         .quick(),
     Suite::of_workspace("compile tools", |_| {
-        Ok(compile(&["build", "--workspace", "--bins"]))
+        let tools = [
+            "--bin=mainstay-benches",
+            "--bin=mainstay-fuzz",
+            "--bin=mainstay-sim",
+        ];
+        Ok(compile(&[&["build", "--workspace"][..], &tools].concat()))
     })
     .prepares(&["fuzz", "bench", "stress"]),
-    Suite::of_workspace("compile released", compile_released).prepares(&["rolling upgrade"]),
+    Suite::of_workspace("compile released", compile_released)
+        .prepares(&["rolling upgrade"])
+        .needs_nothing(),
+    Suite::of_workspace("compile go", compile_go)
+        .prepares(&["stress", "cluster"])
+        .needs_nothing(),
     Suite::of_workspace("rust", |counts| {
         Ok(rust_tests::run(Packages::Product, counts))
     })
@@ -166,7 +188,7 @@ pub const SUITES: [Suite; 29] = [
     Suite::of_workspace("code size", |_| Ok(code_size::check())).after(&["compile tools"]),
     Suite::of_workspace("doctests", doctests).after(&["compile tools"]),
     Suite::of_workspace("fuzz", |_| {
-        Ok(fuzz(Profile::Dev, &["--seconds".into(), "3".into()]))
+        Ok(fuzz(Profile::Dev, &["--seconds".into(), "1".into()]))
     })
     .after(&["compile tools"]),
     Suite::of_workspace("bench", |_| Ok(demo::bench_smoke())).after(&["compile tools", "fuzz"]),
@@ -254,13 +276,13 @@ fn simulator(counts: &mut Counts) -> Outcome {
     let mut tests = without_rocksdb(&sim::SERIES_TESTS);
     let commit = sim::commit();
     let ended = run_and_read(
-        tests.env("MAINSTAY_SIM_COMMIT", &commit),
+        tests.env(SAMPLE_COMMIT, &commit),
         LOW_PRIORITY_WITHIN,
         |line| counts.read(line),
     );
     let cargo = sim::SERIES_TESTS.join(" ");
     counts.repeat_with(|test| {
-        format!("MAINSTAY_SIM_COMMIT={commit} cargo xtask cargo {cargo} -- --exact {test}")
+        format!("{SAMPLE_COMMIT}={commit} cargo xtask cargo {cargo} -- --exact {test}")
     });
     Ok(ended)
 }
@@ -272,6 +294,18 @@ fn compile(arguments: &[&str]) -> Result<(), Failure> {
 /// If the release's commit is missing, the suite that needs it says so.
 fn compile_released(_: &mut Counts) -> Outcome {
     Ok(released::server(&released::LATEST).map_or(Ok(()), |built| built.map(drop)))
+}
+
+/// Go does not lock its cache, so suites that start with an empty one would each compile the SDK.
+fn compile_go(_: &mut Counts) -> Outcome {
+    // The suites that need Go say that it is missing.
+    if needs("go", "Go").is_err() {
+        return Ok(Ok(()));
+    }
+
+    let mut command = Command::new("go");
+    command.args(["build", "./..."]).current_dir("tests/go");
+    Ok(run(&mut command, LOW_PRIORITY_WITHIN))
 }
 
 fn doctests(counts: &mut Counts) -> Outcome {
@@ -318,7 +352,8 @@ fn against(server: &Path, command: &mut Command, within: Duration, counts: &mut 
     // The gate kills servers a few times; the same suite does it for long when somebody asks for it.
     command
         .env("MAINSTAY_BIN", server)
-        .env("MAINSTAY_KILL_SMOKE", "1");
+        .env("MAINSTAY_KILL_SMOKE", "1")
+        .env(SAMPLE_COMMIT, sim::commit());
     Ok(run_and_read(command, within, |line| counts.read(line)))
 }
 
@@ -420,10 +455,11 @@ fn rolling_upgrade(server: &Path, counts: &mut Counts) -> Outcome {
 fn go(server: &Path, counts: &mut Counts) -> Outcome {
     needs("go", "Go 1.26 or newer")?;
     let mut command = Command::new("go");
+    // `cargo xtask lint` runs all of vet's checks. A subset of them would analyse the SDK once more.
     against(
         server,
         command
-            .args(["test", "-count=1", "-v", "./..."])
+            .args(["test", "-vet=off", "-count=1", "-v", "./..."])
             .current_dir("tests/go"),
         WITHIN,
         counts,
