@@ -9,7 +9,7 @@ use clap::{Arg, Args, Command, CommandFactory};
 use crate::cli::Cli;
 use crate::client::ClientFlags;
 
-const REWRITE: &str = "MAINSTAY_WRITE=1 cargo xtask cargo test -p mainstay cli_reference";
+const REWRITE: &str = "MAINSTAY_WRITE=1 cargo xtask cargo test -p mainstay-server cli_reference";
 /// The help heading of the flags that all client commands share.
 const CONNECTION: &str = "Connection";
 
@@ -170,7 +170,7 @@ fn prose(help: Option<&StyledStr>) -> String {
 fn the_page_is_current() {
     // Read when the test runs: a build may be kept while its checkout moves.
     let folder = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is");
-    let path = Path::new(&folder).join("../../docs/using/cli.md");
+    let path = Path::new(&folder).join("../../../docs/using/cli.md");
     if std::env::var_os("MAINSTAY_WRITE").is_some() {
         fs::write(&path, page()).expect("the page can be written");
     }

@@ -38,7 +38,7 @@ type Lines = BTreeSet<String>;
 fn compare(file: &str, now: &Lines) {
     // Asked for when the test runs: a build may be kept while its checkout moves.
     let folder = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is");
-    let path = Path::new(&folder).join("../../tests/surface").join(file);
+    let path = Path::new(&folder).join("../../../tests/surface").join(file);
     let text = fs::read_to_string(&path).unwrap_or_default();
     let (head, known): (Vec<&str>, Vec<&str>) =
         text.lines().partition(|line| line.starts_with('#'));
@@ -56,7 +56,7 @@ fn compare(file: &str, now: &Lines) {
         fs::write(&path, lines.join("\n") + "\n").expect("the file can be written");
     } else if let Some(new) = now.difference(&known).next() {
         panic!(
-            "`{new}` is new: take it up with `MAINSTAY_WRITE=1 cargo xtask cargo test -p mainstay surface`"
+            "`{new}` is new: take it up with `MAINSTAY_WRITE=1 cargo xtask cargo test -p mainstay-server surface`"
         );
     }
 }

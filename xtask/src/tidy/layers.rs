@@ -83,7 +83,9 @@ pub fn check(tree: &Tree, offences: &mut Vec<String>) {
         };
 
         for needed in manifest.needed_crates() {
-            if order.get(needed).is_none_or(|other| other >= place) {
+            // The server's binary and its library are two packages in one directory.
+            let is_own_library = needed == name;
+            if !is_own_library && order.get(needed).is_none_or(|other| other >= place) {
                 offences.push(format!(
                     "{path}: {name} depends on {needed}, which is not below it; move what it needs down, \
                      or have the crate above pass it in"

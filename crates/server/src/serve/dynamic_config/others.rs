@@ -141,7 +141,7 @@ mod tests {
     fn every_test_that_is_named_exists_and_sets_its_keys() {
         // The variable is read when the test runs, since a build may be kept while its checkout moves.
         let folder = env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the crate is");
-        let repository = Path::new(&folder).join("../..");
+        let repository = Path::new(&folder).join("../../..");
 
         for (file, function, keys) in evidence() {
             let source = fs::read_to_string(repository.join(file)).expect(file);
