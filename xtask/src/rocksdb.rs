@@ -103,11 +103,11 @@ const UNUSED: [&str; 30] = [
 /// How it is compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Profile {
-    /// `-O1`, and without [`UNUSED`]. RocksDB's xxHash does not compile with `-Og`.
+    /// `-O1`. RocksDB's xxHash does not compile with `-Og`.
     Dev,
-    /// `-O2` and complete.
+    /// `-O2`.
     Release,
-    /// `-O0`, only to see that it compiles.
+    /// `-O0` and with [`UNUSED`], only to see that it compiles.
     Check,
 }
 
@@ -149,7 +149,7 @@ impl Profile {
 
     /// Only GNU's linker is known to ignore what discarded functions refer to.
     fn omitted(self, target: Target) -> &'static [&'static str] {
-        if self == Self::Dev && !target.is_macos {
+        if self != Self::Check && !target.is_macos {
             &UNUSED
         } else {
             &[]
