@@ -1,10 +1,12 @@
 """What arrives at Temporal on the way back, and what an abort or a repetition does."""
 
 import asyncio
+import threading
 from datetime import datetime
 from itertools import pairwise
 
 import grpc
+import pytest
 from billing import create_endpoint
 from by_hand import decide, describe, events, is_open, refused, signal, start, start_child
 from clusters import CUTOVER, Command
@@ -150,6 +152,32 @@ async def test_no_scheduled_action_is_missed_or_taken_twice(ends: Ends) -> None:
     until(lambda: len(actions(new, "all")) == paused.info.action_count and len(actions(old, "all")) >= len(before) + 2)
     old.call("PatchSchedule", schedule_id="all", patch={"pause": "enough"})
     old.call("DeleteSchedule", schedule_id="skip")
+    assert_each_second_once([name for name, _ in {*actions(old, "all"), *actions(new, "all")}])
+
+
+@long
+@pytest.mark.parametrize("calls_before", [0, 1], ids=["events", "commit"])
+async def test_an_abort_overtakes_the_start_of_a_schedule(ends: Ends, calls_before: int) -> None:
+    old, new = ends.mainstay, ends.temporal
+    create_schedule(old, "all")
+    has_arrived, is_aborted = threading.Event(), threading.Event()
+
+    def hold_back(call: Call, forward: Forward) -> bytes:
+        has_arrived.set()
+        is_aborted.wait(60)
+        return forward(call)
+
+    with ends.relay.intercept("ImportWorkflowExecution", hold_back, when=about("temporal-sys-scheduler:all"), after=calls_before, times=1):
+        cutover = asyncio.create_task(ends.back(*CUTOVER, code=1))
+        assert await asyncio.to_thread(has_arrived.wait, 60)
+        aborted = await ends.back("--abort", "--accept-repeats")
+        is_aborted.set()
+        assert "taken over" in (await cutover).stderr
+
+    assert new.call("DescribeSchedule", schedule_id="all").schedule.state.paused and "all" not in aborted.findings("warnings")
+    before = len(actions(old, "all"))
+    until(lambda: len(actions(old, "all")) >= before + 2)
+    old.call("PatchSchedule", schedule_id="all", patch={"pause": "enough"})
     assert_each_second_once([name for name, _ in {*actions(old, "all"), *actions(new, "all")}])
 
 

@@ -119,6 +119,9 @@ impl Migration {
         let Some(Activity { info: copy, .. }) = self.target.open_activity(id).await? else {
             return Ok(());
         };
+
+        // Once another command has opened the target, this may be a user's activity.
+        self.ensure_in_charge().await?;
         found(
             call!(
                 self.target,

@@ -163,6 +163,6 @@ impl Migration {
             backfill_request: gap.into_iter().map(backfill_of).collect(),
             ..SchedulePatch::default()
         };
-        self.patch(id, patch).await
+        self.patch_once(id, before, patch).await
     }
 }

@@ -260,6 +260,9 @@ impl Migration {
 
     /// Returns whether the run was open.
     async fn terminate(&self, id: &WorkflowExecution) -> Result<bool> {
+        // The way back gives its copies the ids of these runs.
+        self.ensure_in_charge().await?;
+
         let response = call!(
             self.source,
             api::TerminateWorkflowExecutionRequest {

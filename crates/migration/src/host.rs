@@ -75,6 +75,9 @@ pub enum Error {
     /// The step does not fit the state of the two namespaces.
     #[error("{0}")]
     Refused(String),
+    /// Another command has changed the migration's state since this one read it.
+    #[error("another `mainstay migrate` has taken over, so this one has stopped")]
+    Overtaken,
 }
 
 impl Error {
@@ -92,7 +95,7 @@ impl Error {
     pub(crate) fn reason(&self) -> Option<Reason> {
         match self {
             Self::Call { status, .. } => Reason::of(status.message()),
-            Self::Refused(_) => None,
+            Self::Refused(_) | Self::Overtaken => None,
         }
     }
 

@@ -56,7 +56,9 @@ impl Migration {
 
         let may_go_on = match &error {
             // Another command may have taken over.
-            Error::Call { method, .. } if *method == "PutMigration" => false,
+            Error::Call { method, .. } if ["GetMigration", "PutMigration"].contains(method) => {
+                false
+            }
             Error::Call { .. } => error.is_lasting() || self.accepts_leftovers,
             _ => false,
         };

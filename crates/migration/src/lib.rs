@@ -49,6 +49,7 @@ mod shared_fields;
 mod state;
 mod steps;
 mod switches;
+mod takeover;
 mod target_limits;
 pub mod temporal_admin;
 mod terminated;

@@ -352,6 +352,8 @@ impl Migration {
         if !is_paused {
             return Ok(());
         }
+
+        self.ensure_in_charge().await?;
         self.source.limit_activities(name, limit).await
     }
 

@@ -38,6 +38,14 @@ pub(crate) fn state(description: &mut Description) -> &mut ScheduleState {
         .get_or_insert_default()
 }
 
+/// The note of the migration's pause, for a schedule whose next action is due at `next_ns`.
+pub(crate) fn pause_note(next_ns: i64, earlier_note: &str) -> String {
+    let next = time(next_ns).map_or("none".into(), |at| at.to_string());
+    let mut note = format!("{PAUSE_PREFIX}{next};{earlier_note}");
+    note.truncate(note.floor_char_boundary(ID_LENGTH_MAX));
+    note
+}
+
 /// Removes the migration's pause from a description, and returns the time of the next action that it
 /// recorded, or 0 if there was none. `None` if the migration has not paused the schedule.
 pub(crate) fn take_pause(description: &mut Description) -> Option<i64> {
@@ -137,17 +145,35 @@ impl Migration {
     }
 
     /// Patches a schedule at the source. One that was deleted meanwhile is ignored.
-    pub(crate) async fn patch(&self, id: &str, patch: SchedulePatch) -> Result<()> {
+    async fn patch(&self, id: &str, request_id: String, patch: SchedulePatch) -> Result<()> {
         let request = request!(
             self.source,
             api::PatchScheduleRequest {
                 schedule_id: id.into(),
                 identity: IDENTITY.into(),
-                request_id: self.new_id(),
+                request_id,
                 patch: Some(patch)
             }
         );
         found(self.source.call_patiently(&request).await).map(drop)
+    }
+
+    /// Sends a patch of an abort to a schedule that was `paused`. Two aborts that have read the same state of it send the same
+    /// request id, or each would backfill its actions.
+    pub(crate) async fn patch_once(
+        &self,
+        id: &str,
+        paused: &Description,
+        patch: SchedulePatch,
+    ) -> Result<()> {
+        let purpose = if patch.unpause.is_empty() {
+            "backfill"
+        } else {
+            "resume"
+        };
+        let token = &paused.conflict_token;
+        let request_id = self.shared_id(&format!("{purpose} {} {token:?} {id}", self.target_id));
+        self.patch(id, request_id, patch).await
     }
 
     /// Pauses all of the source's schedules that are not paused yet.
@@ -174,12 +200,11 @@ impl Migration {
             );
         }
 
-        let next = time(self.next_action_ns(&id, &description).await?)
-            .map_or("none".into(), |at| at.to_string());
-        let mut pause = format!("{PAUSE_PREFIX}{next};{}", state(&mut description).notes);
-        pause.truncate(pause.floor_char_boundary(ID_LENGTH_MAX));
+        let next_ns = self.next_action_ns(&id, &description).await?;
+        let pause = pause_note(next_ns, &state(&mut description).notes);
         self.patch(
             &id,
+            self.new_id(),
             SchedulePatch {
                 pause,
                 ..SchedulePatch::default()
@@ -277,6 +302,7 @@ impl Migration {
             return Ok(());
         };
         let next_ns = self.first_not_taken_ns(&id, next_ns).await?;
+        self.ensure_in_charge().await?;
 
         // Actions are due at whole seconds, and none must fall between the end of the backfill and the patch.
         self.wait_for_early_in_second().await;
@@ -328,8 +354,9 @@ impl Migration {
         } else {
             notes
         };
-        self.patch(
+        self.patch_once(
             &id,
+            &description,
             SchedulePatch {
                 unpause,
                 backfill_request,
@@ -365,6 +392,8 @@ impl Migration {
 
         let remove_if_gone = |schedule_id: String| async move {
             if self.source.describe_schedule(&schedule_id).await?.is_none() {
+                // Once another command has opened the target, this may be a user's schedule.
+                self.ensure_in_charge().await?;
                 found(
                     call!(
                         self.target,

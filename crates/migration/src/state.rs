@@ -18,6 +18,7 @@ use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_base::{Knob, RunId, Timestamp};
 use mainstay_runtime::Quota;
 use tonic::Code;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::server::{Server, call, unless};
 use crate::shared_fields::shared_fields;
@@ -206,7 +207,7 @@ impl Migration {
     }
 
     /// The side that is Mainstay and keeps the record, with the id of its namespace.
-    fn keeper(&self) -> (&Server, String) {
+    pub(crate) fn keeper(&self) -> (&Server, String) {
         if self.is_departure() {
             (&self.source, self.source_id.clone())
         } else {
@@ -317,6 +318,12 @@ impl Migration {
     /// Draws a random UUID for a request or a run.
     pub(crate) fn new_id(&self) -> String {
         RunId::from_random(self.host.random()).to_string()
+    }
+
+    /// The UUID that every command of this migration derives from `purpose`, so that what two of them send takes effect once.
+    pub(crate) fn shared_id(&self, purpose: &str) -> String {
+        let seed = format!("{} {purpose}", self.source_id);
+        RunId::from_random(xxh3_128(seed.as_bytes())).to_string()
     }
 
     /// Changes the record, and persists it at the target if that made a difference. A dry run changes

@@ -108,6 +108,13 @@ impl Migration {
         })
         .await?;
 
+        let copied = self.fence_and_copy().await;
+        self.unless_aborted(copied).await?;
+        lock(&self.report).pause_seconds = Some((self.host.uptime() - started_at).as_secs_f64());
+        Ok(())
+    }
+
+    async fn fence_and_copy(&self) -> Result<()> {
         self.pause_queues().await?;
         self.pause_schedules().await?;
 
@@ -117,9 +124,7 @@ impl Migration {
         self.copy_others(true).await?;
 
         // The pass may have found further task queues.
-        self.pause_queues().await?;
-        lock(&self.report).pause_seconds = Some((self.host.uptime() - started_at).as_secs_f64());
-        Ok(())
+        self.pause_queues().await
     }
 
     /// Copies schedules, standalone activities and the configuration of task queues, and reports running
@@ -221,7 +226,7 @@ impl Migration {
     }
 
     /// Resumes the source's task queues and schedules. If it refuses the one, the other is still done.
-    async fn lift_fence(&self) -> Result<()> {
+    pub(crate) async fn lift_fence(&self) -> Result<()> {
         self.verify_source().await?;
 
         self.block_if_failed(
@@ -237,7 +242,10 @@ impl Migration {
     }
 
     async fn delete_target(&self) -> Result<()> {
+        // Endpoints name their namespace, and a later migration's has the same name.
+        self.ensure_in_charge().await?;
         self.delete_endpoints().await?;
+
         let delete = DeleteNamespaceRequest {
             namespace_id: self.target_id.clone(),
             ..<_>::default()

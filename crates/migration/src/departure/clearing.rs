@@ -424,6 +424,9 @@ impl Departure {
 
     /// Asks the target to delete a run. Asking twice does no harm: an import voids the tasks of an earlier run with its ids.
     async fn delete_run(&self, run: &Run) -> Result<()> {
+        // The copies of a command that has taken over would look out of date to this one.
+        self.migration.ensure_in_charge().await?;
+
         let workflow_execution = Some(run.id.clone());
         let request = call!(
             self.migration.target,

@@ -12,6 +12,7 @@ mod hold;
 mod passes;
 mod read_back;
 mod runs;
+mod schedule_return;
 mod schedules;
 mod settings;
 mod steps;

@@ -230,6 +230,7 @@ impl Departure {
     ) -> Result<Option<String>> {
         let host = &self.migration.host;
         loop {
+            self.migration.ensure_in_charge().await?;
             let Err(error) = self.send_events(id, events).await else {
                 return Ok(None);
             };

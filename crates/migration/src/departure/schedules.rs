@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use mainstay_api::log::{ScheduleCopy, import_copy::Change};
+use mainstay_api::log::ScheduleCopy;
 use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::common::v1::{Payload, Payloads, WorkflowType};
 use mainstay_api::temporal::enums::v1::{
@@ -23,22 +23,21 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::time::{duration, nanos, time, time_ns};
 use mainstay_base::sync::lock;
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
-use mainstay_base::{Knob, RunId, sometimes};
+use mainstay_base::{Knob, sometimes};
 use prost::Message;
 use tonic::Code;
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::Departure;
 use super::runs::task_id_at;
 use crate::Result;
 use crate::runs::execution;
-use crate::schedules::{last_action_ns, state, take_pause};
+use crate::schedules::{last_action_ns, pause_note, state, take_pause};
 use crate::server::{call, found, is_unsupported};
 use crate::temporal_admin::{SCHEDULER_ID_PREFIX, SchedulerState, StartScheduleArgs};
 
 type Description = api::DescribeScheduleResponse;
 
-const KIND: &str = "schedule";
+pub(super) const KIND: &str = "schedule";
 /// Temporal starts the worker that runs a namespace's schedules some time after it has created the namespace.
 const WORKER_START_TIMEOUT: Knob<Duration> =
     Knob::near("departure: start of the scheduler", Duration::from_secs(60));
@@ -48,6 +47,18 @@ const ASK_AGAIN_AFTER: Knob<Duration> = Knob::near(
 );
 /// The default timeout of a workflow task.
 const TASK_TIMEOUT_NS: i64 = 10 * SECOND;
+
+/// What has become of the import of a schedule's workflow.
+enum SchedulerImport {
+    /// The target has it, from this command or another one.
+    Open,
+    /// It was imported earlier, and has closed since.
+    Closed,
+    /// The target has another schedule with its id.
+    IdTaken,
+    /// With the target's message.
+    Refused(String),
+}
 
 fn payload(metadata: &[(&str, &'static str)], data: Vec<u8>) -> Payload {
     Payload {
@@ -169,7 +180,7 @@ fn scheduler_events(
 
 impl Departure {
     /// Describes a schedule at the target. `None` if it has none with this id, or no namespace yet.
-    async fn schedule_at_target(&self, id: &str) -> Result<Option<Description>> {
+    pub(super) async fn schedule_at_target(&self, id: &str) -> Result<Option<Description>> {
         if self.recorded(|record| record.target_namespace_id.is_empty()) {
             return Ok(None);
         }
@@ -293,6 +304,8 @@ impl Departure {
             if !self.has_stale_schedule(&schedule_id).await? {
                 return Ok(());
             }
+
+            self.migration.ensure_in_charge().await?;
             let identity = IDENTITY.into();
             let request = call!(
                 self.migration.target,
@@ -323,46 +336,79 @@ impl Departure {
         };
         lock(&migration.report).schedules += 1;
 
-        // Every command draws the same run id. So a schedule that was started, and that a user has deleted since, does not take
-        // its actions again.
-        let seed =
-            self.recorded(|record| format!("{} {} {id}", migration.source_id, record.opened_ns));
-        let run_id = RunId::from_random(xxh3_128(seed.as_bytes())).to_string();
-        let scheduler = execution(&format!("{SCHEDULER_ID_PREFIX}{id}"), &run_id);
-        if let Some(started) = migration.target.describe(&scheduler).await? {
-            sometimes!("departure: schedule was started by a killed command");
-            return if started.is_open() {
-                self.read_back_schedule(&id).await
-            } else {
-                Ok(())
-            };
-        }
-        if self.schedule_at_target(&id).await?.is_some() {
-            let problem = "the target has a schedule with its id by now, which is left as it is";
-            migration.warn(
+        let next_ns = migration.next_action_ns(&id, &description).await?;
+        match self.import_scheduler(&id, description, next_ns).await? {
+            SchedulerImport::Open => return self.read_back_schedule(&id).await,
+            SchedulerImport::Closed => {}
+            SchedulerImport::IdTaken => migration.warn(
                 KIND,
                 &id,
-                problem,
+                "the target has a schedule with its id by now, which is left as it is",
                 "compare the two with `temporal schedule describe`",
-            );
-            return Ok(());
-        }
-
-        let next_ns = migration.next_action_ns(&id, &description).await?;
-        let now_ns = migration.now_ns();
-        let cursor_ns = cursor_ns(&description, next_ns, now_ns);
-        let args = self.scheduler_input(&id, &description, cursor_ns).await?;
-        let events = scheduler_events(description, &args, &run_id, now_ns);
-        if let Some(refusal) = self.import(&scheduler, &events).await? {
-            migration.block(
+            ),
+            SchedulerImport::Refused(refusal) => migration.block(
                 KIND,
                 &id,
                 &format!("the target refuses it: {refusal}"),
                 "create it there with `temporal schedule create`, and repeat the command",
-            );
-            return Ok(());
+            ),
         }
-        self.read_back_schedule(&id).await
+        Ok(())
+    }
+
+    /// For an abort: imports a schedule as paused, unless it was started. The cutover's import may still be on its way, and
+    /// would start the schedule beside the source's. After this one, which has the same run id, it changes nothing.
+    pub(super) async fn forestall_start(
+        &self,
+        id: &str,
+        mut description: Description,
+    ) -> Result<()> {
+        let next_ns = self.migration.next_action_ns(id, &description).await?;
+        let state = state(&mut description);
+        if !state.paused {
+            state.paused = true;
+            state.notes = pause_note(next_ns, &state.notes);
+        }
+
+        let imported = self.import_scheduler(id, description, next_ns).await?;
+        if matches!(imported, SchedulerImport::Open) {
+            self.await_schedule(id).await?;
+        }
+        Ok(())
+    }
+
+    /// Imports the workflow that runs a schedule from the action at `next_ns` on, unless the target has it.
+    async fn import_scheduler(
+        &self,
+        id: &str,
+        description: Description,
+        next_ns: i64,
+    ) -> Result<SchedulerImport> {
+        let migration = &self.migration;
+
+        // Every command draws the same run id. So a schedule that was started, and that a user has deleted since, does not take
+        // its actions again.
+        let opened_ns = self.recorded(|record| record.opened_ns);
+        let run_id = migration.shared_id(&format!("{opened_ns} {id}"));
+        let scheduler = execution(&format!("{SCHEDULER_ID_PREFIX}{id}"), &run_id);
+        if let Some(started) = migration.target.describe(&scheduler).await? {
+            sometimes!("departure: schedule was started by a killed command");
+            return Ok(if started.is_open() {
+                SchedulerImport::Open
+            } else {
+                SchedulerImport::Closed
+            });
+        }
+        if self.schedule_at_target(id).await?.is_some() {
+            return Ok(SchedulerImport::IdTaken);
+        }
+
+        let now_ns = migration.now_ns();
+        let cursor_ns = cursor_ns(&description, next_ns, now_ns);
+        let args = self.scheduler_input(id, &description, cursor_ns).await?;
+        let events = scheduler_events(description, &args, &run_id, now_ns);
+        let refusal = self.import(&scheduler, &events).await?;
+        Ok(refusal.map_or(SchedulerImport::Open, SchedulerImport::Refused))
     }
 
     async fn scheduler_input(
@@ -401,18 +447,23 @@ impl Departure {
         })
     }
 
-    /// Reports a blocker unless the target's scheduler answers for a schedule, and understands it.
-    async fn read_back_schedule(&self, id: &str) -> Result<()> {
+    /// Describes a schedule that was just imported, once the target's scheduler answers for it.
+    async fn await_schedule(&self, id: &str) -> Result<Option<Description>> {
         let host = &self.migration.host;
         let deadline = host.uptime() + WORKER_START_TIMEOUT.get();
-        let described = loop {
+        loop {
             match self.schedule_at_target(id).await {
                 Err(error) if error.is(&[Code::FailedPrecondition]) && host.uptime() < deadline => {
                     host.sleep(ASK_AGAIN_AFTER.get()).await;
                 }
-                described => break described?,
+                described => return described,
             }
-        };
+        }
+    }
+
+    /// Reports a blocker unless the target's scheduler answers for a schedule, and understands it.
+    async fn read_back_schedule(&self, id: &str) -> Result<()> {
+        let described = self.await_schedule(id).await?;
 
         #[allow(deprecated)]
         let problem = match described.map(|it| it.info.unwrap_or_default().invalid_schedule_error) {
@@ -423,93 +474,5 @@ impl Departure {
         let remedy = "create or update it there with `temporal schedule`, and repeat the command";
         self.migration.block(KIND, id, &problem, remedy);
         Ok(())
-    }
-
-    /// For an abort after the target was opened: pauses the target's schedules, and has the source's go on where those stop.
-    pub(super) async fn take_back_schedules(&self, is_reachable: bool) -> Result<()> {
-        let source = &self.migration.source;
-        source
-            .for_each_schedule(&|id| self.take_back_schedule(id, is_reachable).boxed())
-            .await
-    }
-
-    async fn take_back_schedule(&self, id: String, is_reachable: bool) -> Result<()> {
-        let migration = &self.migration;
-        let Some(mut description) = migration.source.describe_schedule(&id).await? else {
-            return Ok(());
-        };
-
-        let paused = if is_reachable {
-            self.pause_at_target(&id).await.ok()
-        } else {
-            None
-        };
-        let is_answering = paused.is_some();
-
-        // Without a next action the schedule goes on from now, which repeats none.
-        let next_action_ns = match paused {
-            Some(Some(mut copy)) => {
-                let next_ns = take_pause(&mut copy).unwrap_or(0);
-                let remaining = state(&mut copy).remaining_actions;
-                let own = state(&mut description);
-                own.remaining_actions = own.remaining_actions.min(remaining);
-                next_ns
-            }
-            Some(None) => {
-                migration.warn(
-                    KIND,
-                    &id,
-                    "the target has not started it, or it was deleted there. The source skips its actions until now",
-                    "backfill what the target has not done, or delete it",
-                );
-                0
-            }
-            None => {
-                migration.warn(
-                    KIND,
-                    &id,
-                    "it cannot be paused at the target. The source skips its actions until now",
-                    "pause it at the target before a worker polls there, and backfill what it has not done",
-                );
-                0
-            }
-        };
-
-        sometimes!("departure: schedule taken back");
-        let mut copy = ScheduleCopy {
-            schedule_id: id.clone(),
-            description: description.encode_to_vec().into(),
-            next_action_ns,
-            run_id: migration.new_id(),
-            ..<_>::default()
-        };
-        // The last result is read from the target first.
-        if is_answering && let Err(error) = migration.add_last_result(&description, &mut copy).await
-        {
-            let problem = format!("its next workflow gets no last result: {error}");
-            migration.warn(
-                KIND,
-                &id,
-                &problem,
-                "see that the workflow can do without it",
-            );
-        }
-
-        // `--finish` is ruled out by now, and a held schedule cannot be changed. So a refusal must not stop the abort.
-        if let Err(error) = migration.import("", Change::Schedule(copy)).await {
-            let problem = format!(
-                "it takes all actions since the hold, also those that the target has taken: {}",
-                error.refusal()?
-            );
-            let remedy = "terminate the repeated workflows before a worker polls the source";
-            migration.warn(KIND, &id, &problem, remedy);
-        }
-        Ok(())
-    }
-
-    /// Pauses a schedule at the target as the way in does, and returns its description with the note of that pause.
-    async fn pause_at_target(&self, id: &str) -> Result<Option<Description>> {
-        self.way_in().pause_schedule(id.into()).await?;
-        self.schedule_at_target(id).await
     }
 }

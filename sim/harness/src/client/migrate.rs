@@ -205,8 +205,10 @@ fn is_expected(blocker: &Finding, step: Step, faults: &SourceFaults) -> bool {
 
 /// Whether a fault of the cluster, or a late call of a killed process, explains why a process has failed.
 pub(super) fn is_transient(error: &Error, began: Duration, was_killed: bool) -> bool {
-    let Error::Call { method, status, .. } = error else {
-        return false;
+    let (method, status) = match error {
+        Error::Call { method, status, .. } => (method, status),
+        Error::Overtaken => return was_killed || !is_calm_since(began),
+        Error::Refused(_) => return false,
     };
     // Only the faulty source answers so.
     if [Code::DataLoss, Code::Unimplemented].contains(&status.code()) {

@@ -62,6 +62,7 @@ pub(super) async fn migrate(flags: &MigrateFlags, is_json: bool) -> Result<(), M
             .iter()
             .all(|departure| departure.phase() == Phase::Aborted);
     match outcome {
+        Err(error @ StepError::Overtaken) => Err(MigrateError::Step(error)),
         Err(error) if has_phase(Phase::Fenced) => Err(MigrateError::StepWhileHeld(error)),
         Err(error) if is_released => Err(MigrateError::CopiesLeft(error)),
         Err(error) => Err(MigrateError::Step(error)),

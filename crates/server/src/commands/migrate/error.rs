@@ -94,6 +94,9 @@ pub enum StepError {
     /// The step does not fit the state of the two namespaces.
     #[error("{reason}")]
     Refused { reason: String },
+    /// What this command knows of the two sides is out of date.
+    #[error("{}", mainstay_migration::Error::Overtaken)]
+    Overtaken,
 }
 
 impl StepError {

@@ -119,6 +119,7 @@ impl Connections {
                 status,
             } => (side, method, status),
             Error::Refused(reason) => return StepError::Refused { reason },
+            Error::Overtaken => return StepError::Overtaken,
         };
 
         match side {

@@ -81,6 +81,7 @@ async fn migrate(flags: &MigrateFlags, is_json: bool) -> Result<(), MigrateError
         .iter()
         .any(|migration| migration.phase() == Phase::Fenced);
     match outcome {
+        Err(error @ StepError::Overtaken) => Err(MigrateError::Step(error)),
         Err(error) if is_fenced => Err(MigrateError::StepWhileFenced(error)),
         Err(error) => Err(MigrateError::Step(error)),
         Ok(()) if !migrations.iter().any(Migration::is_blocked) => Ok(()),
