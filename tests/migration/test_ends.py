@@ -99,8 +99,13 @@ async def test_finish_moves_a_missed_family(old: PlainClient, new: PlainClient, 
     for rule in hidden:
         rule.remove()
 
+    flags = []
     if earlier == "release":
         await released("--finish", code=1)
+        # That cutover has not noted what it copied, so the operator must say that the target has not deleted these.
+        outcome = await migrate("--finish", code=1)
+        assert outcome.findings("blockers").keys() == {"parent"} and "closed" in outcome.findings("warnings") and new.count("Any") == 0
+        flags = ["--move=parent", "--move=closed"]
     elif earlier == "terminations":
         # The parent hears of the first, and its parent close policies reach the other children.
         terminate(old, "ABANDON", identity="mainstay migrate")
@@ -108,7 +113,7 @@ async def test_finish_moves_a_missed_family(old: PlainClient, new: PlainClient, 
         terminate(old, "parent", identity="mainstay migrate")
         until(lambda: not is_open(old, "grandchild") and "workflow_execution_cancel_requested" in events(old, "REQUEST_CANCEL"))
 
-    outcome = await migrate("--finish")
+    outcome = await migrate("--finish", *flags)
     assert outcome.report["phase"] == "finished" and outcome.findings("warnings").keys() >= set(family)
     for name in family:
         assert (run_id(new, name), events(new, name), is_open(new, name), is_open(old, name)) == (run_id(old, name), histories[name], True, False)

@@ -121,30 +121,16 @@ impl Migration {
         let Some(mut copied) = self.was_chain_copied(run).await? else {
             return Ok(Ok(()));
         };
-        if copied == Copied::No && self.may_retention_hide_copies().await? {
-            copied = Copied::Unknown;
+        if self.moved_anyway.contains(&run.id.workflow_id) {
+            copied = Copied::No;
         }
 
         let is_live = run.is_open() || self.was_ended_by_finish(&run.id).await?;
         if !is_live {
-            let is_wanted =
-                time_ns(run.info.close_time.as_ref()) >= lock(&self.record).closed_since_ns;
-            if copied == Copied::No
-                && is_wanted
-                && let Err(stuck) = self.move_family(&run.id).await?
-            {
-                self.warn(
-                    "workflow",
-                    &stuck.workflow_id,
-                    &stuck.problem,
-                    "save it with `temporal workflow show`; no id reuse policy will see it",
-                );
-            }
-            return Ok(Ok(()));
+            return self.move_closed(run, copied).await.map(Ok);
         }
 
         match copied {
-            _ if self.moved_anyway.contains(&run.id.workflow_id) => self.move_family(&run.id).await,
             Copied::No => self.move_family(&run.id).await,
             Copied::Yes => Ok(Ok(())),
             Copied::Unknown => Ok(Err(Stuck {
@@ -156,6 +142,32 @@ impl Migration {
                 remedy: "if it has never run at the target, add --move with this id; if it was deleted there, add --accept-leftovers",
             })),
         }
+    }
+
+    /// Moves a closed run that the cutover has missed. It has no work left, so one that stays behind is only a warning.
+    async fn move_closed(&self, run: &Run, copied: Copied) -> Result<()> {
+        let is_wanted = time_ns(run.info.close_time.as_ref()) >= lock(&self.record).closed_since_ns;
+        if !is_wanted {
+            return Ok(());
+        }
+
+        let remedy = "save it with `temporal workflow show`; no id reuse policy will see it";
+        match copied {
+            Copied::Yes => {}
+            Copied::No => {
+                if let Err(stuck) = self.move_family(&run.id).await? {
+                    self.warn("workflow", &stuck.workflow_id, &stuck.problem, remedy);
+                }
+            }
+            Copied::Unknown => {
+                let problem = format!(
+                    "the target lacks its closed run {}, which was either deleted there or missed",
+                    run.id.run_id
+                );
+                self.warn("workflow", &run.id.workflow_id, &problem, remedy);
+            }
+        }
+        Ok(())
     }
 
     /// Whether the cutover has copied an absent run, or the run from which it has followed since, as by a retry. `None` if

@@ -3,12 +3,10 @@
 //! The target lacks both, and moving the second would repeat its work. So when the target opens, the record notes its
 //! youngest runs, the *roster*. Late lists can hide only young runs, and the record stays small in a large namespace.
 
-use std::time::Duration;
-
 use futures_util::{StreamExt, TryStreamExt};
 use mainstay_api::record::MigrationRecord;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_api::time::{nanos, time_ns};
+use mainstay_api::time::time_ns;
 use mainstay_base::Knob;
 use mainstay_base::limits::MIGRATION_SIZE_MAX;
 use mainstay_base::sync::lock;
@@ -16,14 +14,12 @@ use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::runs::Run;
-use crate::server::{call, request};
+use crate::server::request;
 use crate::{Migration, Result};
 
 const ROSTER_MAX: Knob<usize> = Knob::new("migration: runs in the roster", 2_048, &[64]);
 /// The record keeps this much room for its other fields to grow.
 const RECORD_RESERVE_BYTES: usize = 256;
-/// Without a roster, a run that started at most so long before the cutover is taken to have been hidden by late lists.
-const HIDDEN_FOR_MAX: Duration = Duration::from_secs(300);
 
 /// The youngest runs of the target.
 pub(crate) struct Roster {
@@ -45,7 +41,7 @@ impl Roster {
 pub(crate) enum Copied {
     Yes,
     No,
-    /// The run is older than the roster.
+    /// The run is older than the roster, or there is none.
     Unknown,
 }
 
@@ -86,20 +82,6 @@ impl Migration {
         Ok(roster)
     }
 
-    /// Whether there is no roster, and a copy may have ended at the target and outlived its retention by now.
-    pub(crate) async fn may_retention_hide_copies(&self) -> Result<bool> {
-        if lock(&self.record).roster_since_ns != 0 {
-            return Ok(false);
-        }
-
-        let described = call!(self.target, api::DescribeNamespaceRequest {}).await?;
-        let config = described.config.unwrap_or_default();
-        let retention_ns = nanos(config.workflow_execution_retention_ttl.as_ref());
-        let open_for_ns = self.now_ns().saturating_sub(lock(&self.record).opened_ns);
-        // The other half allows for clocks that differ.
-        Ok(open_for_ns > retention_ns / 2)
-    }
-
     /// Whether the target had this run of the source when it was opened. Ask only about runs that it lacks now.
     pub(crate) fn was_copied(&self, run: &Run) -> Copied {
         let record = lock(&self.record);
@@ -108,13 +90,8 @@ impl Migration {
         }
 
         // Release 0.2.0 and a target below feature level 5 store no roster.
-        let known_since_ns = match record.roster_since_ns {
-            0 => record
-                .stopped_ns
-                .saturating_sub(HIDDEN_FOR_MAX.as_nanos() as i64),
-            since_ns => since_ns,
-        };
-        if time_ns(run.info.start_time.as_ref()) > known_since_ns {
+        let has_roster = record.roster_since_ns != 0;
+        if has_roster && time_ns(run.info.start_time.as_ref()) > record.roster_since_ns {
             Copied::No
         } else {
             Copied::Unknown
