@@ -20,10 +20,11 @@ use crate::evidence::{Evidence, QuarantinedReplica};
 use crate::resources::APPLY_BATCH_BYTES;
 use crate::state::NodeState;
 
-/// The state is flushed after this many applied bytes, so that a start has little of the log to apply again.
+/// The state is flushed after this many applied bytes, so that a start has little of the log to apply again, and so that
+/// most entries are purged before the log's store compacts them.
 const FLUSH_AFTER_BYTES: Knob<u64> = Knob::new(
     "flush: applied bytes that cause one",
-    64 << 20,
+    32 << 20,
     &[16 << 10, 256 << 10],
 );
 

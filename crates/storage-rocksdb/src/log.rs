@@ -36,6 +36,9 @@ const PURGE_POSITION: u8 = 5;
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
 /// The block cache is small, since entries are rarely read back: only for a lagging follower, and on opening.
 const CACHE_BYTES: usize = 4 << 20;
+/// So many flushed tables begin a compaction, twice RocksDB's default. By then most of their entries are purged, and
+/// are not copied.
+const TABLES_TO_COMPACT: i32 = 8;
 const READAHEAD_BYTES: usize = 256 << 10;
 
 /// A log store in a directory.
@@ -109,6 +112,7 @@ impl RocksLog {
         // `tail::read` has refused a log with real damage. What is left to repair is a torn last record.
         tail::cut(tail)?;
         options.set_wal_recovery_mode(rocksdb::DBRecoveryMode::TolerateCorruptedTailRecords);
+        options.set_level_zero_file_num_compaction_trigger(TABLES_TO_COMPACT);
         options.set_block_based_table_factory(&table_options(CACHE_BYTES));
 
         let db = crate::open(&options, directory)?;
