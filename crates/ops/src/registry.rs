@@ -1169,7 +1169,7 @@ pub const METRICS: &[Metric] = &[
         Kind::Gauge,
         ROCKSDB_LABELS,
         When::Always,
-        "Size of the values that have files of their own.",
+        "Size of the blob files, which hold large values.",
     ),
     metric(
         "mainstay_memory_used_bytes",

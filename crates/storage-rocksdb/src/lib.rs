@@ -5,6 +5,7 @@
 //! limit a store's growth. `usage` reports the sizes, and the node refuses commands before the disk is full.
 
 mod allocator;
+mod blobs;
 mod figures;
 mod log;
 mod malloc;
@@ -125,9 +126,8 @@ fn within_memory(full_bytes: usize) -> usize {
 /// prefix. This option starts the search in the write buffer there. The bindings have no setter for it.
 const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=capped:5";
 
-/// A value of at least this size gets a blob file of its own. Reads of its neighbours and compactions do not touch it,
-/// and the file is removed when a compaction drops the key. Shared files would need garbage collection, whose disk
-/// space RocksDB does not bound.
+/// No table has a value of this size or more. In the log it gets a blob file of its own, which is removed when a
+/// compaction drops the key. The state has [`blobs`] in shared files, from a smaller size on.
 const BLOB_BYTES_MIN: u64 = 512 << 10;
 
 /// The options that both databases share.

@@ -20,6 +20,7 @@ use rocksdb::{
     WriteOptions,
 };
 
+use crate::blobs::{self, BlobCollector};
 use crate::{OPEN_FILES_OF_EXPORT, figures, options, storage_error, table_options, usage};
 
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
@@ -50,6 +51,7 @@ pub struct RocksState {
     directory: PathBuf,
     /// The number of the next export, which names its directory.
     exports: AtomicU64,
+    blob_collector: BlobCollector,
 }
 
 /// The directory of exports. It is inside that of the state, since hard links cannot cross file systems.
@@ -70,6 +72,7 @@ impl RocksState {
         table.set_bloom_filter(BLOOM_BITS, false);
 
         let mut options = options(WRITE_BUFFER_BYTES)?;
+        blobs::share_files(&mut options);
         options.set_atomic_flush(true);
         options.set_memtable_prefix_bloom_ratio(BUFFER_BLOOM_SHARE);
         options.set_memtable_whole_key_filtering(true);
@@ -90,6 +93,7 @@ impl RocksState {
             db,
             directory: directory.to_path_buf(),
             exports: AtomicU64::new(0),
+            blob_collector: BlobCollector::default(),
         })
     }
 
@@ -126,6 +130,14 @@ impl RocksState {
             let _ = fs::write(self.directory.join(DAMAGED), what);
         }
         result
+    }
+}
+
+/// A failure to steer the garbage collection, as when too many files are open, harms no row and need not end the node.
+/// The next flush tries again.
+fn warn_if_uncollected(result: Result<(), StorageError>) {
+    if let Err(error) = result {
+        tracing::warn!(component = "storage", %error, "the space of deleted large values cannot be collected now");
     }
 }
 
@@ -317,7 +329,10 @@ impl StateStore for RocksState {
     fn flush(&self) -> Result<(), StorageError> {
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.record_damage(self.db.flush_opt(&options).map_err(storage_error))
+        self.record_damage(self.db.flush_opt(&options).map_err(storage_error))?;
+
+        warn_if_uncollected(self.blob_collector.adjust(&self.db, &self.directory));
+        Ok(())
     }
 
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
@@ -337,6 +352,9 @@ impl StateStore for RocksState {
     fn reclaim(&self) -> Result<(), StorageError> {
         // RocksDB reports no error here. A failure shows at the next write.
         self.db.compact_range(None::<&[u8]>, None::<&[u8]>);
+
+        // Only after that compaction does RocksDB know which blobs are garbage.
+        warn_if_uncollected(self.blob_collector.reclaim(&self.db, &self.directory));
         Ok(())
     }
 

@@ -7,7 +7,7 @@ pub struct StoreFigures {
     pub live_bytes: u64,
     /// Bytes of table files.
     pub table_bytes: u64,
-    /// Bytes of the large values that have files of their own.
+    /// Bytes of the blob files, which hold large values.
     pub blob_bytes: u64,
     /// Deletions in tables, whose rows may still take space.
     pub tombstones: u64,
