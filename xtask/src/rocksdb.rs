@@ -1,7 +1,7 @@
 //! RocksDB's C++ as a library in the build cache, compiled from joined files.
 //!
-//! Each of its 343 files reads the same headers for seconds, which is nearly all of the usual build's time: joined thirty by thirty they
-//! read them 12 times. `librocksdb-sys` takes the library through its variables. Where that cannot work, cargo builds RocksDB in its own way.
+//! Each of its 343 files reads the same headers for seconds, which is nearly all of the usual build's time: joined fifty by fifty they
+//! read them at most 7 times. `librocksdb-sys` takes the library through its variables. Where that cannot work, cargo builds RocksDB in its own way.
 //!
 //! The development profile has a library of its own that is cheaper to compile: see [`Profile`].
 
@@ -26,6 +26,8 @@ const DEV_COMMANDS: [&str; 14] = [
     "b", "build", "c", "check", "clean", "clippy", "doc", "fmt", "metadata", "r", "run", "t",
     "test", "tree",
 ];
+/// The same for all profiles, since two files that use the same private name must not be joined.
+const FILES_IN_ONE: usize = 50;
 /// What a compiler takes for one joined file.
 const BYTES_FOR_ONE: u64 = 2_500_000_000;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
@@ -136,14 +138,6 @@ impl Profile {
             Self::Dev => "-O1",
             Self::Release => "-O2",
             Self::Check => "-O0",
-        }
-    }
-
-    /// The less is optimised, the more of the time goes into reading headers.
-    fn files_in_one(self) -> usize {
-        match self {
-            Self::Dev | Self::Check => 50,
-            Self::Release => 30,
         }
     }
 
@@ -279,7 +273,7 @@ impl Sources {
         (
             &version,
             self.flags(),
-            self.profile.files_in_one(),
+            FILES_IN_ONE,
             self.profile.optimisation(),
             self.profile.omitted(self.target),
         )
@@ -311,7 +305,7 @@ impl Sources {
         });
         let include = |file: &&str| format!("#include \"rocksdb/{file}\"\n");
         let mut texts: Vec<String> = files
-            .chunks(self.profile.files_in_one())
+            .chunks(FILES_IN_ONE)
             .map(|part| part.iter().map(include).collect())
             .collect();
         texts.push("#include \"build_version.cc\"\n".into());
