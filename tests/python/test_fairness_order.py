@@ -1,7 +1,10 @@
 """The tasks of a fairness key start oldest first, and a key at its limit delays no other."""
 
+from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+from cluster.nodes import OneShard
 from support import Server
 from test_backups import done, mainstay
 from wire_calls import Wire, wire_to
@@ -32,16 +35,22 @@ def test_order_holds_beyond_the_window_of_a_shard(server: Server) -> None:
         assert taken(w, w.tq, 820) == [str(number) for number in range(820)]
 
 
-def test_full_key_delays_none_of_many_others(server: Server) -> None:
+@pytest.fixture
+def with_one_shard(tmp_path: Path) -> Iterator[Server]:
+    with OneShard(1, tmp_path).servers[0] as server:
+        yield server
+
+
+def test_full_key_delays_none_of_many_others(with_one_shard: Server) -> None:
     keys = [*map(str, range(1_024)), *["hog"] * 300, *map(str, range(1_024, 1_424))]
     activities = list(enumerate(keys))
 
-    # The server's only shard has all tasks. They belong to many runs, since each change of a run costs in proportion to its pending activities.
-    with wire_to(server) as w:
+    # One shard must have all tasks. They belong to many runs, since each change of a run costs in proportion to its pending activities.
+    with wire_to(with_one_shard) as w:
         for first in range(0, len(keys), ACTIVITIES_PER_RUN):
             w.start(f"wf{first}")
             of_run = activities[first : first + ACTIVITIES_PER_RUN]
             w.turn(*[w.activity(str(at), priority={"fairness_key": key}, start_to_close_timeout=600) for at, key in of_run])
 
-        done(mainstay("task-queue", "limit", "--task-queue", w.tq, "--max-running-per-key", "1", "--address", server.address))
+        done(mainstay("task-queue", "limit", "--task-queue", w.tq, "--max-running-per-key", "1", "--address", with_one_shard.address))
         assert {keys[int(at)] for at in taken(w, w.tq, 1_425)} == set(keys)
