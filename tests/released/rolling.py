@@ -15,12 +15,16 @@ from cluster.faults import say
 from cluster.nodes import Nodes
 from recording import RELEASES
 from support import Server, eventually, free_port
+from support.long_suite import LONG
 
 READY_WITHIN_S = 60.0
 
 
 class RollingCluster(Nodes):
     """Each node's binary is chosen when it starts."""
+
+    # The earlier release is not optimised, so each of its shards is costly.
+    variables = Nodes.variables if LONG else (("MAINSTAY_SHARDS", "3"),)
 
     def __init__(self, scratch: Path, binary: Path) -> None:
         super().__init__(3, scratch)
