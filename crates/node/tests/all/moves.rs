@@ -52,6 +52,24 @@ fn loads(status: &GetClusterStatusResponse) -> BTreeMap<u64, usize> {
     loads
 }
 
+/// A replica that moved away is deleted from the disk, in the background. Each look has a fresh status, since the cluster may have
+/// moved another one by itself.
+async fn await_rows_only_at_replicas(cluster: &Cluster) {
+    eventually(SETTLE_TIMEOUT, async || {
+        for known in settled(cluster.node(0), SHARDS).await.replicas {
+            for at in 0..4 {
+                let rows = cluster.rows(at, known.group);
+                let has_replica = known.nodes.contains(&(at as u64 + 1));
+                if (rows > 1) != has_replica {
+                    return Err(format!("{rows} rows of shard {} at {at}", known.group));
+                }
+            }
+        }
+        Ok(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_nodes_get_their_share_and_nobody_notices() {
     let mut cluster = Cluster::new(3).await;
@@ -120,18 +138,7 @@ async fn new_nodes_get_their_share_and_nobody_notices() {
     for at in 0..4 {
         check(&cluster, at, &numbers).await;
     }
-    // A replica that moved away is deleted from the disk.
-    for at in 0..4 {
-        for known in &status.replicas {
-            let rows = cluster.rows(at, known.group);
-            assert_eq!(
-                rows > 1,
-                known.nodes.contains(&(at as u64 + 1)),
-                "{rows} rows of shard {} at {at}",
-                known.group
-            );
-        }
-    }
+    await_rows_only_at_replicas(&cluster).await;
     cluster.stop().await;
 }
 
