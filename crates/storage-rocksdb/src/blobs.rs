@@ -16,7 +16,8 @@ use mainstay_base::sync::lock;
 use mainstay_storage::StorageError;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, Options};
 
-use crate::{io_error_at, storage_error, usage};
+use crate::figures::number;
+use crate::{EXPORTS, io_error_at, storage_error, usage};
 
 /// A value of at least this size goes into a blob file. Smaller ones gain more from the dictionaries of tables.
 const VALUE_BYTES_MIN: u64 = 32 << 10;
@@ -34,6 +35,10 @@ const PARTS_WHILE_RECLAIMING: u64 = 16;
 
 /// The window is at most one in so many files. Its live values are on the disk twice until it is collected.
 const WINDOWS: u64 = 8;
+const NO_WINDOW: f64 = 0.0;
+/// Collecting never takes the disk's free space below this. It is the part of a node's reserve that must be left for it
+/// to accept the results of workers, and the entries of its leaders.
+const KEPT_FREE_BYTES: u64 = 160 << 20;
 /// With this share of garbage in the window, RocksDB begins compactions for its sake. Below it, only those that happen
 /// anyway copy values. With zero, a store that has become idle would never stop.
 const FORCING_SHARE: f64 = 0.1;
@@ -45,14 +50,24 @@ pub(crate) fn share_files(options: &mut Options) {
     options.set_blob_gc_force_threshold(FORCING_SHARE);
 }
 
+/// The garbage that [`BlobCollector::reclaim`] would collect: 0 unless there is enough of it.
+pub(crate) fn reclaimable_bytes(db: &DB) -> u64 {
+    garbage_above(db, PARTS_WHILE_RECLAIMING).unwrap_or(0)
+}
+
 /// Turns the garbage collection of one database on and off.
-#[derive(Default)]
 pub(crate) struct BlobCollector {
-    /// The window that RocksDB has, as a share of all blob files. `None` while the collection is off.
+    /// The window that RocksDB has, as a share of all blob files. `None` after a failure, when that is not known.
     window: Mutex<Option<f64>>,
 }
 
 impl BlobCollector {
+    pub(crate) fn new() -> Self {
+        Self {
+            window: Mutex::new(Some(NO_WINDOW)),
+        }
+    }
+
     /// Lets the compactions of a busy store collect if it has much garbage, and otherwise stops that. It does not wait
     /// for them, and is to be called again and again.
     pub(crate) fn adjust(&self, db: &DB, directory: &Path) -> Result<(), StorageError> {
@@ -60,15 +75,13 @@ impl BlobCollector {
         let Ok(mut window) = self.window.try_lock() else {
             return Ok(());
         };
-        set_window(
-            db,
-            &mut window,
-            choose_window(db, directory, PARTS_WHILE_BUSY)?,
-        )
+
+        let next = choose_window(db, directory, PARTS_WHILE_BUSY)?;
+        set_window(db, &mut window, next)
     }
 
-    /// Collects window after window until little garbage is left, but passes over the files about once at most. Each
-    /// window rewrites all tables.
+    /// Collects window after window until little garbage is left, but at most [`WINDOWS`] of them, since each rewrites
+    /// all tables. [`reclaimable_bytes`] says whether to call it again.
     pub(crate) fn reclaim(&self, db: &DB, directory: &Path) -> Result<(), StorageError> {
         let mut window = lock(&self.window);
         let mut options = CompactOptions::default();
@@ -76,49 +89,59 @@ impl BlobCollector {
 
         for _ in 0..WINDOWS {
             let next = choose_window(db, directory, PARTS_WHILE_RECLAIMING)?;
-            if next.is_none() {
+            if next == NO_WINDOW {
                 break;
             }
 
             set_window(db, &mut window, next)?;
             db.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &options);
         }
-        set_window(db, &mut window, None)
+        set_window(db, &mut window, NO_WINDOW)
     }
 }
 
-/// The window to collect, if more than one of so many `parts` of the store is garbage and the disk has room for it.
-fn choose_window(db: &DB, directory: &Path, parts: u64) -> Result<Option<f64>, StorageError> {
-    let number = |property: &str| {
-        let value = db.property_int_value(property).map_err(storage_error)?;
-        Ok::<u64, StorageError>(value.unwrap_or_default())
-    };
+/// The bytes of garbage, if they are more than one of so many `parts` of the store.
+fn garbage_above(db: &DB, parts: u64) -> Option<u64> {
+    let garbage = number(db, "rocksdb.live-blob-file-garbage-size");
 
     // Tables count too, since collecting rewrites them.
-    let garbage = number("rocksdb.live-blob-file-garbage-size")?;
-    let stored = number("rocksdb.live-blob-file-size")? + number("rocksdb.live-sst-files-size")?;
-    if garbage < GARBAGE_BYTES_MIN.max(stored / parts) {
-        return Ok(None);
+    let stored =
+        number(db, "rocksdb.live-blob-file-size") + number(db, "rocksdb.live-sst-files-size");
+    (garbage >= GARBAGE_BYTES_MIN.max(stored / parts)).then_some(garbage)
+}
+
+/// The window to collect, if more than one of so many `parts` of the store is garbage and the disk has room for it.
+fn choose_window(db: &DB, directory: &Path, parts: u64) -> Result<f64, StorageError> {
+    // The hard links of an export keep the old files, so copying their values would only take space.
+    if garbage_above(db, parts).is_none() || has_exports(directory) {
+        return Ok(NO_WINDOW);
     }
 
     // The window moves on by itself, so it must fit whichever files come into it. It leaves the compactions of tables
     // their space, and half of the rest to new work.
     let usage = usage::of(db, directory, 0)?;
-    let room = usage.available.saturating_sub(usage.for_compaction) / 2;
+    let kept_free = usage.for_compaction + KEPT_FREE_BYTES;
+    let room = usage.available.saturating_sub(kept_free) / 2;
     let largest = largest_file_bytes(directory).map_err(|error| io_error_at(directory, &error))?;
 
-    Ok(window_of(
-        number("rocksdb.num-blob-files")?,
-        room / largest.max(1),
-    ))
+    let files = number(db, "rocksdb.num-blob-files");
+    Ok(window_of(files, room / largest.max(1)))
 }
 
 /// The share of all `files` that makes a window of at most `files_that_fit`.
-fn window_of(files: u64, files_that_fit: u64) -> Option<f64> {
+fn window_of(files: u64, files_that_fit: u64) -> f64 {
     let window_files = files.div_ceil(WINDOWS).min(files_that_fit);
+    if window_files == 0 {
+        return NO_WINDOW;
+    }
 
     // RocksDB multiplies the share by the number of files, and rounds down.
-    (window_files > 0).then(|| ((window_files as f64 + 0.5) / files as f64).min(1.0))
+    ((window_files as f64 + 0.5) / files as f64).min(1.0)
+}
+
+/// Whether the state in this directory has an export that is still open.
+fn has_exports(directory: &Path) -> bool {
+    fs::read_dir(directory.join(EXPORTS)).is_ok_and(|mut exports| exports.next().is_some())
 }
 
 fn largest_file_bytes(directory: &Path) -> io::Result<u64> {
@@ -140,20 +163,23 @@ fn largest_file_bytes(directory: &Path) -> io::Result<u64> {
 }
 
 /// Tells RocksDB of a changed window. That writes its file of options.
-fn set_window(db: &DB, current: &mut Option<f64>, next: Option<f64>) -> Result<(), StorageError> {
-    if *current == next {
+fn set_window(db: &DB, current: &mut Option<f64>, next: f64) -> Result<(), StorageError> {
+    if *current == Some(next) {
         return Ok(());
     }
 
-    let is_enabled = next.is_some().to_string();
-    let cutoff = next.unwrap_or(0.0).to_string();
+    // If only that file cannot be written, RocksDB reports an error and yet has the new options.
+    *current = None;
     db.set_options(&[
-        ("enable_blob_garbage_collection", &is_enabled),
-        ("blob_garbage_collection_age_cutoff", &cutoff),
+        (
+            "enable_blob_garbage_collection",
+            &(next != NO_WINDOW).to_string(),
+        ),
+        ("blob_garbage_collection_age_cutoff", &next.to_string()),
     ])
     .map_err(storage_error)?;
 
-    *current = next;
+    *current = Some(next);
     Ok(())
 }
 
@@ -163,15 +189,14 @@ mod tests {
 
     #[test]
     fn window_is_an_eighth_of_the_files_or_as_many_as_fit() {
-        let files_in_window = |files: u64, files_that_fit| {
-            window_of(files, files_that_fit).map(|share| (share * files as f64) as u64)
-        };
+        let files_in_window =
+            |files: u64, files_that_fit| (window_of(files, files_that_fit) * files as f64) as u64;
 
-        assert_eq!(files_in_window(800, 1_000), Some(100));
-        assert_eq!(files_in_window(800, 7), Some(7));
-        assert_eq!(files_in_window(3, 7), Some(1));
-        assert_eq!(files_in_window(1, 7), Some(1));
-        assert_eq!(files_in_window(800, 0), None);
-        assert_eq!(files_in_window(0, 7), None);
+        assert_eq!(files_in_window(800, 1_000), 100);
+        assert_eq!(files_in_window(800, 7), 7);
+        assert_eq!(files_in_window(3, 7), 1);
+        assert_eq!(files_in_window(1, 7), 1);
+        assert_eq!(files_in_window(800, 0), 0);
+        assert_eq!(window_of(0, 7), NO_WINDOW);
     }
 }

@@ -1,19 +1,14 @@
 //! RocksDB's properties, for metrics. It maintains them anyway. Its statistics stay off, since they slow every read.
 
 use mainstay_storage::StoreFigures;
-use rocksdb::{DB, properties};
+use rocksdb::{CStrLike, DB, properties};
 
 /// Level 0, into which flushes write.
 const FIRST_LEVEL: usize = 0;
 
 /// Reads a database's properties. One that cannot be read counts as 0.
 pub fn of(db: &DB) -> StoreFigures {
-    let number = |name| {
-        db.property_int_value(name)
-            .ok()
-            .flatten()
-            .unwrap_or_default()
-    };
+    let number = |name| number(db, name);
     let first_level_files = db
         .property_value(properties::num_files_at_level(FIRST_LEVEL))
         .ok()
@@ -23,6 +18,7 @@ pub fn of(db: &DB) -> StoreFigures {
         live_bytes: number(properties::ESTIMATE_LIVE_DATA_SIZE),
         table_bytes: number(properties::TOTAL_SST_FILES_SIZE),
         blob_bytes: blob_bytes(db),
+        reclaimable_blob_bytes: 0,
         tombstones: db
             .live_files()
             .unwrap_or_default()
@@ -49,7 +45,12 @@ pub fn of(db: &DB) -> StoreFigures {
 
 /// The total size of a database's blob files.
 pub fn blob_bytes(db: &DB) -> u64 {
-    db.property_int_value("rocksdb.total-blob-file-size")
+    number(db, "rocksdb.total-blob-file-size")
+}
+
+/// One of a database's properties, or 0 if it cannot be read.
+pub fn number(db: &DB, name: impl CStrLike) -> u64 {
+    db.property_int_value(name)
         .ok()
         .flatten()
         .unwrap_or_default()

@@ -82,6 +82,9 @@ fn io_error_at(path: &Path, error: &io::Error) -> StorageError {
     StorageError::Io(format!("{}: {error}", path.display()))
 }
 
+/// The directory of exports. It is inside that of the state, since hard links cannot cross file systems.
+const EXPORTS: &str = "exports";
+
 /// The size at which RocksDB rotates its own diagnostic log.
 const INFO_LOG_BYTES: usize = 1 << 20;
 /// The size at which RocksDB begins a new manifest.

@@ -21,7 +21,7 @@ use rocksdb::{
 };
 
 use crate::blobs::{self, BlobCollector};
-use crate::{OPEN_FILES_OF_EXPORT, figures, options, storage_error, table_options, usage};
+use crate::{EXPORTS, OPEN_FILES_OF_EXPORT, figures, options, storage_error, table_options, usage};
 
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
 const CACHE_BYTES: usize = 32 << 20;
@@ -54,8 +54,6 @@ pub struct RocksState {
     blob_collector: BlobCollector,
 }
 
-/// The directory of exports. It is inside that of the state, since hard links cannot cross file systems.
-const EXPORTS: &str = "exports";
 /// The file that records that a checksum has failed. The damaged block stays in its table, and fails every compaction
 /// of it.
 const DAMAGED: &str = "DAMAGED";
@@ -93,7 +91,7 @@ impl RocksState {
             db,
             directory: directory.to_path_buf(),
             exports: AtomicU64::new(0),
-            blob_collector: BlobCollector::default(),
+            blob_collector: BlobCollector::new(),
         })
     }
 
@@ -389,7 +387,10 @@ impl StateStore for RocksState {
     }
 
     fn figures(&self) -> StoreFigures {
-        figures::of(&self.db)
+        StoreFigures {
+            reclaimable_blob_bytes: blobs::reclaimable_bytes(&self.db),
+            ..figures::of(&self.db)
+        }
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {

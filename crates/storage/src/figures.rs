@@ -9,6 +9,8 @@ pub struct StoreFigures {
     pub table_bytes: u64,
     /// Bytes of the blob files, which hold large values.
     pub blob_bytes: u64,
+    /// Bytes of deleted values in those files, if they are enough for the store to reclaim them.
+    pub reclaimable_blob_bytes: u64,
     /// Deletions in tables, whose rows may still take space.
     pub tombstones: u64,
     /// Bytes in write buffers.

@@ -75,12 +75,13 @@ impl DiskReserve {
         self.staged.load(Ordering::Relaxed)
     }
 
-    /// Whether snapshots have deleted rows or parts since the last call.
+    /// Whether snapshots have deleted rows or parts since the last call, or a compaction has left garbage.
     pub fn take_garbage(&self) -> bool {
         self.has_garbage.swap(false, Ordering::Relaxed)
     }
 
-    pub(crate) fn note_garbage(&self) {
+    /// Makes the next [`Self::take_garbage`] return true.
+    pub fn note_garbage(&self) {
         self.has_garbage.store(true, Ordering::Relaxed);
     }
 

@@ -109,8 +109,16 @@ pub(crate) async fn reclaim<R: Runtime>(node: Node<R>) {
         let live_log_bytes = log_bytes(&node);
         let is_full = full_disks::is_full(&node);
         let begun = R::Instant::now();
-        if let Err(error) = R::disk(move || compact(&stores, live_log_bytes, is_full)).await {
-            R::fatal(&format!("the stores cannot be compacted: {error}"));
+        let compacted = R::disk(move || {
+            compact(&stores, live_log_bytes, is_full).map(|()| stores.state.figures())
+        });
+        match compacted.await {
+            // One compaction frees only so much, so it is asked for again even if nothing more is deleted.
+            Ok(state) if state.reclaimable_blob_bytes > 0 => {
+                node.0.opener.log.disk_reserve().note_garbage();
+            }
+            Ok(_) => {}
+            Err(error) => R::fatal(&format!("the stores cannot be compacted: {error}")),
         }
         node.0.disk.changed.notify_one();
 
@@ -148,5 +156,5 @@ fn is_worth_compacting(state: &StoreFigures) -> bool {
         state.tombstones > 0 && state.blob_bytes > state.table_bytes.max(GARBAGE_BYTES_MIN.get());
     let frees_tables =
         state.table_bytes > GARBAGE_BYTES_MIN.get() && 2 * state.tombstones > state.keys;
-    frees_blobs || frees_tables
+    frees_blobs || frees_tables || state.reclaimable_blob_bytes > 0
 }

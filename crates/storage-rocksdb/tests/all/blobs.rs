@@ -90,19 +90,27 @@ fn compaction_copies_no_value_and_drops_files_of_deleted_ones() {
 }
 
 #[test]
-fn reclaiming_frees_files_that_few_values_keep_but_not_under_an_export() {
+fn reclaiming_frees_files_that_few_values_keep_once_no_export_has_them() {
     let store = Store::filled();
+    let before = store.blob_files();
     let export = store.state.export().expect("exports");
 
     let is_deleted = |number| number % 16 != 0;
     store.delete(is_deleted);
     store.state.reclaim().expect("reclaims");
 
+    assert_eq!(store.blob_files(), before);
+    assert!(store.state.figures().reclaimable_blob_bytes > 0);
+    assert!(export.get(&1_u32.to_be_bytes()) == Ok(Some(value(1).into())));
+
+    drop(export);
+    store.state.reclaim().expect("reclaims");
+
     let live = u64::from(VALUES / 16) * VALUE_BYTES;
     let on_disk: u64 = store.blob_files().values().sum();
     assert!(on_disk < live + 5 * MIB, "{on_disk} bytes for {live}");
+    assert_eq!(store.state.figures().reclaimable_blob_bytes, 0);
     store.assert_values(is_deleted);
-    assert!(export.get(&1_u32.to_be_bytes()) == Ok(Some(value(1).into())));
 }
 
 #[test]
