@@ -164,8 +164,8 @@ async fn step<R: Runtime>(
         )?
     };
 
-    // While the shard's time is ahead of this node's clock it stands still, so a wait for it could be long.
-    let may_gather = !is_disk_full && now_ns == node_ns;
+    // The wait goes by this node's clock. The shard's time stands still while it is ahead of that, and so may the retention clock.
+    let may_gather = !is_disk_full && now_ns == node_ns && !is_retention_behind;
     if may_gather && let Some(until_ns) = due.gathering.wait_until_ns() {
         sometimes!("timers: timer waits for others that are due just after it");
         return Ok(Step::Idle(until_ns));
