@@ -243,6 +243,9 @@ impl Migration {
 
     async fn delete_target(&self) -> Result<()> {
         // Endpoints name their namespace, and a later migration's has the same name.
+        if self.is_target_replaced().await? {
+            return Ok(());
+        }
         self.ensure_in_charge().await?;
         self.delete_endpoints().await?;
 

@@ -39,6 +39,12 @@ impl Migration {
         })
     }
 
+    /// Whether the target's namespace was deleted, and a later migration has made another of its name.
+    pub(crate) async fn is_target_replaced(&self) -> Result<bool> {
+        let stored = self.read_record().await?;
+        Ok(!stored.namespace_id.is_empty() && stored.namespace_id != self.target_id)
+    }
+
     /// Fails with [`Error::Overtaken`] if another command has taken over. Does nothing in a dry run.
     pub(crate) async fn ensure_in_charge(&self) -> Result<()> {
         if self.options.is_dry_run {

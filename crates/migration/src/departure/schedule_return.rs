@@ -5,12 +5,16 @@ use mainstay_api::log::{ScheduleCopy, import_copy::Change};
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse as Description;
 use mainstay_api::time::nanos;
 use mainstay_base::sometimes;
+use mainstay_base::time::NANOS_PER_SECOND;
 use prost::Message;
 
 use super::Departure;
 use super::schedules::KIND;
 use crate::Result;
 use crate::schedules::{last_action_ns, state, take_pause};
+
+/// More than the import of a schedule takes with all its retries.
+const IMPORT_TIME_MAX_NS: i64 = 600 * NANOS_PER_SECOND;
 
 impl Departure {
     /// Pauses the target's schedules, and has the source's go on where those stop.
@@ -115,7 +119,7 @@ impl Departure {
         self.schedule_at_target(id).await
     }
 
-    /// The time of the first action that the target's `paused` schedule has not taken, or 0 if none is due.
+    /// The time of the first action that the target's `paused` schedule has not taken, or 0 if none is due soon.
     async fn first_left_to_source_ns(&self, id: &str, paused: &mut Description) -> Result<i64> {
         let noted_ns = take_pause(paused).unwrap_or(0);
         let last_ns = last_action_ns(paused);
@@ -131,10 +135,12 @@ impl Departure {
         let jitter_ns = nanos(spec.and_then(|spec| spec.jitter.as_ref()));
         let after_ns = last_ns.saturating_add(jitter_ns);
 
+        // With 0 the source goes on from the time of the import, and would skip an action that falls due before that.
         let migration = &self.migration;
+        let until_ns = migration.now_ns().saturating_add(IMPORT_TIME_MAX_NS);
         let due = migration
             .source
-            .matching_times(id, after_ns, migration.now_ns())
+            .matching_times(id, after_ns, until_ns)
             .await?;
         Ok(due.first().copied().unwrap_or(0))
     }
