@@ -14,11 +14,13 @@ use mainstay_storage::StorageError;
 use crate::routing::admission::nanos;
 
 /// How far after the present each range ends. A last one has the rest of the index.
-const RANGE_ENDS: Knob<[Duration; 2]> = Knob::new(
+type RangeEnds = [Duration; 2];
+
+const RANGE_ENDS: Knob<RangeEnds> = Knob::new(
     "timers: ranges of a scan",
     [Duration::from_millis(50), Duration::from_secs(1)],
     &[
-        [Duration::ZERO; 2],
+        [Duration::ZERO, Duration::ZERO],
         [Duration::ZERO, Duration::from_secs(10)],
     ],
 );
