@@ -278,7 +278,7 @@ async def test_the_hold_is_lifted_for_a_message_under_way(ends: Ends) -> None:
     with Relay(ends.source) as relay:
         rule = relay.intercept("GetMigration", claim_message, after=1, times=2)
         await Command(relay.address, ends.target.address, "-n", ends.mainstay.namespace, is_way_back=True)(*CUTOVER)
-        assert (rule.hits, relay.count("GetMigration")) == (2, 4), "one to load the record, and one for each hold"
+        assert (rule.hits, relay.count("GetMigration")) == (2, 5), "one to load the record, one for each hold, and one before the import"
     assert is_open(ends.temporal, "sender")
 
 

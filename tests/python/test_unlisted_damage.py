@@ -10,10 +10,14 @@ from support import Server
 from test_backups import done, mainstay
 
 
+def files_with_rows(data: Path) -> list[Path]:
+    return [*data.glob("state/*.sst"), *data.glob("state/*.blob")]
+
+
 def damage(data: Path, text: str) -> None:
     """Compression leaves most pieces of a random text as they are."""
     pieces = [text[at:at + 10].encode() for at in range(0, len(text), 10)]
-    table, piece = next((table, piece) for piece in pieces for table in data.glob("state/*.sst") if piece in table.read_bytes())
+    table, piece = next((table, piece) for piece in pieces for table in files_with_rows(data) if piece in table.read_bytes())
     table.write_bytes(table.read_bytes().replace(piece, bytes(len(piece))))
 
 
@@ -44,7 +48,7 @@ def test_check_names_deleted_schedules_that_are_damaged(tmp_path: Path) -> None:
             client.call("CreateSchedule", schedule_id=name, schedule={"spec": {}, "action": {"start_workflow": workflow}})
             client.call("DeleteSchedule", schedule_id=name)
         server.stop()
-    sound = {table: table.read_bytes() for table in data.glob("state/*.sst")}
+    sound = {table: table.read_bytes() for table in files_with_rows(data)}
     # The first schedule of a shard shares its block with rows that all need.
     for name in list(inputs)[:9]:
         damage(data, inputs[name])

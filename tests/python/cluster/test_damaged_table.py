@@ -21,10 +21,10 @@ RESTARTS_MAX = 10
 """Each stop flushes a table, and RocksDB compacts four of them."""
 
 
-def flip_within(directory: Path, texts: list[bytes]) -> None:
+def flip_within(directory: Path, texts: list[bytes], files: str = "state/*.sst") -> None:
     """Damages the largest table at the middle one of the texts that it has, each at its last occurrence. Blocks with random payloads
     are not compressed. A fixed offset would hit other rows in each run."""
-    table = max(directory.glob("state/*.sst"), key=lambda table: table.stat().st_size)
+    table = max(directory.glob(files), key=lambda table: table.stat().st_size)
     content = bytearray(table.read_bytes())
     content[statistics.median_low(content.rindex(text) for text in texts if text in content)] ^= 0x10
     table.write_bytes(content)
@@ -37,7 +37,8 @@ def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path, damag
 
     def write(stub: WorkflowServiceStub, count: int) -> None:
         for _ in range(count):
-            workflow_id, data = f"w{len(accepted)}", os.urandom(1 << 16)
+            # Larger payloads are not in tables.
+            workflow_id, data = f"w{len(accepted)}", os.urandom(1 << 14)
             start(stub, workflow_id, data)
             accepted[workflow_id] = data[:64]
 
@@ -69,6 +70,50 @@ def test_a_damaged_table_is_replaced_and_its_shard_rebuilt(tmp_path: Path, damag
         until(lambda: all(group["leads"] for group in groups_of(nodes, "node-3")))
         with grpc.insecure_channel(victim.address) as channel:
             check_kept(WorkflowServiceStub(channel), accepted)
+        victim.stop()
+        done(mainstay("data", "check", directory))
+    finally:
+        nodes.kill()
+
+
+def test_a_damaged_blob_is_never_served_and_its_shard_is_rebuilt_when_it_is_read(tmp_path: Path) -> None:
+    nodes, accepted = Nodes(3, tmp_path), {}
+    victim, directory = nodes.servers[2], nodes.directory("node-3")
+
+    def leads_all() -> bool:
+        groups = groups_of(nodes, "node-3")
+        return bool(groups) and all(group["leads"] and not group["fenced"] for group in groups)
+
+    def reads_all() -> bool:
+        try:
+            with grpc.insecure_channel(victim.address) as channel:
+                check_kept(WorkflowServiceStub(channel), accepted)
+        except grpc.RpcError:
+            return False
+        return True
+
+    try:
+        nodes.start()
+        with grpc.insecure_channel(nodes.servers[0].address) as channel:
+            for number in range(20):
+                data = os.urandom(1 << 16)
+                start(WorkflowServiceStub(channel), f"w{number}", data)
+                accepted[f"w{number}"] = data[:64]
+        victim.stop()
+        flip_within(directory, list(accepted.values()), "state/*.blob")
+        assert "--rebuild-shard" in mainstay("data", "check", directory).stdout
+
+        # No compaction reads a blob, so the damage shows only when the node leads.
+        victim.start(60)
+        for name in ("node-1", "node-2"):
+            done(nodes.command("drain", name))
+        until(leads_all, within_s=60)
+        until(reads_all, within_s=60)
+        assert (directory / "state" / "DAMAGED").exists()
+
+        # Now the rebuilt replica answers.
+        until(leads_all, within_s=60)
+        until(reads_all, within_s=60)
         victim.stop()
         done(mainstay("data", "check", directory))
     finally:
