@@ -209,12 +209,6 @@ pub const BELOW_MARK_OUTCOME: u32 = 5;
 /// The entry that fires timers starts the workflow tasks of all its runs for reserved polls.
 pub const TIMERS_START_TASKS: u32 = 5;
 
-/// The release and the close of a child leave no outcome, if their receiver's rows show that they were executed.
-pub const CONSUMED_MESSAGES: u32 = 5;
-
-/// The starts or closes of children that one entry records in a parent share a batch of its history.
-pub const SHARED_CHILD_BATCHES: u32 = 5;
-
 /// A cluster can hold a lease on its archive, which nodes pass on to each other.
 pub const ARCHIVE_LEASE: u32 = 5;
 

@@ -233,10 +233,12 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
         }
         // The child still waits for its parent's permission to begin. The handler of that message is called directly,
         // so its outcome has no recipient.
-        Repair::Release { run } => {
-            let run_id = run.to_string();
-            release(tx, &ReleaseChild { run_id })?;
-        }
+        Repair::Release { run } => drop(release(
+            tx,
+            &ReleaseChild {
+                run_id: run.to_string(),
+            },
+        )?),
         // The child has not learnt that its parent has closed.
         Repair::CloseChild {
             run,

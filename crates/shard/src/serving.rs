@@ -344,7 +344,7 @@ pub(crate) fn leave_gaps(
     gap: &MessageOutcome,
 ) {
     let Ok(Reply {
-        reply: Some(reply::Reply::MessageOutcomes(MessageOutcomes { outcomes, .. })),
+        reply: Some(reply::Reply::MessageOutcomes(MessageOutcomes { outcomes })),
         ..
     }) = reply
     else {

@@ -244,19 +244,19 @@ pub(crate) fn withdrawn(
 }
 
 /// Handles `ReleaseChild`: the parent has recorded the start, so the child gets its first workflow task.
-/// Returns whether the child was waiting for that.
-pub(crate) fn release(tx: &mut Transaction<'_>, release: &ReleaseChild) -> ApplyResult<bool> {
+pub(crate) fn release(
+    tx: &mut Transaction<'_>,
+    release: &ReleaseChild,
+) -> ApplyResult<MessageOutcome> {
     let Some(mut run) = open_run(tx, &release.run_id)? else {
-        return Ok(false);
+        return Ok(done());
     };
-    if !run.record.awaits_parent {
-        return Ok(false);
+    if run.record.awaits_parent {
+        run.record.awaits_parent = false;
+        workflow_task::wake(tx, &mut run)?;
+        run.save(tx);
     }
-
-    run.record.awaits_parent = false;
-    workflow_task::wake(tx, &mut run)?;
-    run.save(tx);
-    Ok(true)
+    Ok(done())
 }
 
 /// Handles `CloseChild`: the parent has closed, so the chain's current run is terminated or asked to cancel.

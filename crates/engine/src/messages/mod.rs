@@ -13,8 +13,6 @@
 //! outlive the entities that they are about and end with the source's low-water mark. They are kept by source slot: a shard that is split
 //! copies them to both halves, where those of the other half's entities are never asked for and end the same way.
 //!
-//! **Without an outcome.** Two of the three messages of a child need none, since their receiver's rows show that they were executed. See [`consumed`].
-//!
 //! **A wrong mark.** The answer to such a late copy is an outcome of its own, *below the mark*. If the source still holds the message
 //! when it applies that answer, the mark was wrong, and nothing says whether the message was executed. It is sent again under a new
 //! id then. The receiver knows a repetition by the request id or the run that the message names, as after the loss of a majority.
@@ -26,7 +24,6 @@
 //! the outcome is in `relations` and `schedule`.
 
 pub(crate) mod child;
-mod consumed;
 mod external;
 
 use std::collections::BTreeMap;
@@ -36,7 +33,6 @@ use mainstay_api::record::{EntityMessage, MessageOutcome, entity_message::Body};
 use mainstay_base::mark::{self, Fact};
 use mainstay_base::{Limits, features, sometimes};
 
-use crate::relations::loaded_parent::LoadedParent;
 use crate::relations::{self, children};
 use crate::state::outbox::{below_mark, done, is_below_mark};
 use crate::state::store::{EntityKey, MessageId};
@@ -70,20 +66,26 @@ pub(crate) fn deliver(
     let mut unexecuted: BTreeMap<EntityKey, BTreeMap<MessageId, usize>> = BTreeMap::new();
     for (position, message) in command.messages.iter().enumerate() {
         let id = id(message.source_slot, message.sequence)?;
-
-        // The look-up is put off for a message that may not need it.
-        if !consumed::is_candidate(tx, message)
-            && let Some(outcome) = outcome_of_repetition(tx, &marks, id)?
-        {
+        let low_water_mark = marks
+            .get(&id.source_slot)
+            .copied()
+            .unwrap_or(0)
+            .max(tx.low_water_mark(id.source_slot)?);
+        if id.sequence < low_water_mark {
+            sometimes!("messages: late copy below its low-water mark");
+            if tx.has(features::BELOW_MARK_OUTCOME) {
+                outcomes[position] = below_mark();
+            }
+        } else if let Some(outcome) = tx.outcome(id)? {
+            sometimes!("messages: redelivery answered with the recorded outcome");
             outcomes[position] = outcome;
-            continue;
+        } else {
+            let entity = EntityKey {
+                namespace_id: message.namespace_id.clone(),
+                workflow_id: message.workflow_id.clone(),
+            };
+            unexecuted.entry(entity).or_default().insert(id, position);
         }
-
-        let entity = EntityKey {
-            namespace_id: message.namespace_id.clone(),
-            workflow_id: message.workflow_id.clone(),
-        };
-        unexecuted.entry(entity).or_default().insert(id, position);
     }
 
     // Execute them, one receiver at a time.
@@ -93,7 +95,6 @@ pub(crate) fn deliver(
         .min()
         .copied();
     let entry_limits = tx.context.limits;
-    let mut consumed = Vec::new();
     for (entity, messages) in unexecuted {
         tx.context.limits = receiver_limits(command, &entity.namespace_id, entry_limits);
         tx.switch(entity);
@@ -110,28 +111,16 @@ pub(crate) fn deliver(
             continue;
         }
 
-        let mut parent = LoadedParent::default();
         for (id, position) in messages {
-            let message = &command.messages[position];
-            if consumed::is_candidate(tx, message) {
-                if consumed::try_execute(tx, &mut parent, message)? {
-                    tell_delivered(id);
-                    consumed.push(id.sequence);
-                    continue;
-                }
-                if let Some(outcome) = outcome_of_repetition(tx, &marks, id)? {
-                    outcomes[position] = outcome;
-                    continue;
-                }
-            }
-
-            parent.save(tx);
-            let outcome = receive(tx, message)?;
-            tell_delivered(id);
+            let outcome = receive(tx, &command.messages[position])?;
+            // This informs the simulator's checks, and does nothing in production.
+            mark::tell(|| Fact::Delivered {
+                slot: id.source_slot,
+                sequence: id.sequence,
+            });
             tx.put_outcome(id, outcome.clone());
             outcomes[position] = outcome;
         }
-        parent.save(tx);
 
         // These two steps end every command, but work only on the transaction's current entity.
         early_limits::end_oversized(tx)?;
@@ -144,42 +133,8 @@ pub(crate) fn deliver(
         "an outcome is found by the place of its message"
     );
     Ok(reply_of(reply::Reply::MessageOutcomes(
-        log::MessageOutcomes { outcomes, consumed },
+        log::MessageOutcomes { outcomes },
     )))
-}
-
-/// The answer to a message that has an outcome here, or is below its low-water mark. `None` for any other message.
-/// `marks` are those that this entry has raised.
-fn outcome_of_repetition(
-    tx: &Transaction<'_>,
-    marks: &BTreeMap<u16, u64>,
-    id: MessageId,
-) -> ApplyResult<Option<MessageOutcome>> {
-    let raised_mark = marks.get(&id.source_slot).copied().unwrap_or(0);
-    let low_water_mark = raised_mark.max(tx.low_water_mark(id.source_slot)?);
-    if id.sequence < low_water_mark {
-        sometimes!("messages: late copy below its low-water mark");
-        return Ok(Some(if tx.has(features::BELOW_MARK_OUTCOME) {
-            below_mark()
-        } else {
-            done()
-        }));
-    }
-
-    let outcome = tx.outcome(id)?;
-    sometimes!(
-        outcome.is_some(),
-        "messages: redelivery answered with the recorded outcome"
-    );
-    Ok(outcome)
-}
-
-/// Informs the simulator's checks, and does nothing in production.
-fn tell_delivered(id: MessageId) {
-    mark::tell(|| Fact::Delivered {
-        slot: id.source_slot,
-        sequence: id.sequence,
-    });
 }
 
 /// The limits under which a delivery's messages to one namespace are executed.
@@ -215,7 +170,7 @@ fn raise_low_water_marks(
 fn receive(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<MessageOutcome> {
     let outcome = match &message.body {
         Some(Body::StartChild(start)) => child::start(tx, message, start),
-        Some(Body::ReleaseChild(release)) => child::release(tx, release).map(|_| done()),
+        Some(Body::ReleaseChild(release)) => child::release(tx, release),
         Some(Body::CloseChild(close)) => child::parent_closed(tx, message, close),
         Some(Body::ChildClosed(closed)) => children::closed(tx, message, closed),
         Some(Body::SignalExternal(signal)) => self::external::signal(tx, message, signal),
@@ -261,12 +216,10 @@ pub(crate) fn acknowledge(
 
     for (source, messages) in by_sender {
         tx.switch(source);
-        let mut parent = LoadedParent::default();
         for (id, (message, outcome)) in messages {
             // The receiver has dropped the message as a late copy of an acknowledged one. It is still in the outbox,
             // so it may never have been executed.
             if is_below_mark(&outcome) {
-                parent.save(tx);
                 send_again(tx, id, message)?;
                 continue;
             }
@@ -277,9 +230,8 @@ pub(crate) fn acknowledge(
                 sequence: id.sequence,
             });
             tx.remove_message(id);
-            settle(tx, &mut parent, &message, &outcome)?;
+            settle(tx, &message, &outcome)?;
         }
-        parent.save(tx);
 
         // These two steps end every command, but work only on the transaction's current entity.
         early_limits::end_oversized(tx)?;
@@ -322,7 +274,6 @@ fn send_again(
 /// Gives the outcome of a message to its sender. A refusal is ignored, so that it does not stop the rest of the batch.
 fn settle(
     tx: &mut Transaction<'_>,
-    parent: &mut LoadedParent,
     message: &EntityMessage,
     outcome: &MessageOutcome,
 ) -> ApplyResult<()> {
@@ -330,15 +281,8 @@ fn settle(
         return Ok(());
     };
 
-    // All other handlers load the sender by themselves.
-    if !matches!(message.body, Some(Body::StartChild(_))) {
-        parent.save(tx);
-    }
-
     let settled = match &message.body {
-        Some(Body::StartChild(start)) => {
-            children::start_answered(tx, parent, message, start, outcome)
-        }
+        Some(Body::StartChild(start)) => children::start_answered(tx, message, start, outcome),
         Some(Body::WithdrawStart(withdrawn)) => {
             children::withdrawal_answered(tx, message, withdrawn, outcome);
             Ok(())

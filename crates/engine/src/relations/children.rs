@@ -30,7 +30,6 @@ use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_base::{RunId, features, sometimes};
 
 use crate::ApplyResult;
-use crate::relations::loaded_parent::LoadedParent;
 use crate::state::convert::or_default;
 use crate::state::event::Attributes;
 use crate::state::inherited_version::{self, OfChild};
@@ -203,12 +202,11 @@ pub(crate) fn start_of(
 /// is then *released*: it is told that it may run its first workflow task.
 pub(crate) fn start_answered(
     tx: &mut Transaction<'_>,
-    parent: &mut LoadedParent,
     message: &EntityMessage,
     start: &StartChild,
     outcome: &Outcome,
 ) -> ApplyResult<()> {
-    let Some(run) = parent.load(tx, &message.source_run_id)? else {
+    let Some(mut run) = open_run(tx, &message.source_run_id)? else {
         // The parent has closed, which withdrew all starts but those of abandoned children. Such a child still waits for its release.
         if let Outcome::ChildStarted(started) = outcome
             && tx.has(features::MESSAGES_OUTLIVE_RUNS)
@@ -220,7 +218,7 @@ pub(crate) fn start_answered(
     };
 
     // If the child's close overtook this answer, the parent has recorded both and removed the row.
-    let Some(mut child) = get(tx, run, message.initiated_event_id)? else {
+    let Some(mut child) = get(tx, &run, message.initiated_event_id)? else {
         return Ok(());
     };
 
@@ -228,24 +226,26 @@ pub(crate) fn start_answered(
     if is_start_recorded {
         // A repair tried to start a lost child again under its old run id, and failed. For its parent, that child has ended.
         if matches!(outcome, Outcome::StartFailed(_)) && start.run_id == child.run_id {
-            parent.transition(tx, |tx, run| add_close(tx, run, &child, &lost(&child)))?;
+            record_lost(tx, run, child)?;
         }
         return Ok(());
     }
 
     match outcome {
-        Outcome::ChildStarted(started) => parent.transition(tx, |tx, run| {
-            record_start(tx, run, &mut child, start, &started.run_id);
+        Outcome::ChildStarted(started) => {
+            record_start(tx, &mut run, &mut child, start, &started.run_id);
             send_follow_up(tx, message, release(&started.run_id));
-            Ok(())
-        }),
-        Outcome::StartFailed(cause) => parent.transition(tx, |tx, run| {
+        }
+        Outcome::StartFailed(cause) => {
             sometimes!("child: start failed");
-            record_failed_start(tx, run, &child, start, *cause);
-            Ok(())
-        }),
-        _ => Ok(()),
+            record_failed_start(tx, &mut run, &child, start, *cause);
+        }
+        _ => return Ok(()),
     }
+
+    workflow_task::wake(tx, &mut run)?;
+    run.save(tx);
+    Ok(())
 }
 
 /// The message that lets a started child have its first workflow task.
@@ -282,13 +282,14 @@ pub(crate) fn renumber(
     Ok(())
 }
 
-/// The close of a child that no longer exists. It counts as terminated, so that its parent does not wait for ever.
-fn lost(child: &ChildRecord) -> ChildClosed {
-    ChildClosed {
+/// Records a child that no longer exists as terminated, so that its parent does not wait for ever.
+fn record_lost(tx: &mut Transaction<'_>, run: Run, child: ChildRecord) -> ApplyResult<()> {
+    let closed = ChildClosed {
         run_id: child.run_id.clone(),
         close: Some(Close::Terminated(Default::default())),
         ..ChildClosed::default()
-    }
+    };
+    record_close(tx, run, child, &closed)
 }
 
 /// Asks a started child to take `run` for its parent and to report its close there. An import and a repair need this.
@@ -318,10 +319,7 @@ pub(crate) fn ask_answered(
         return Ok(());
     };
     match get(tx, &run, message.initiated_event_id)? {
-        Some(child) => {
-            let closed = lost(&child);
-            record_close(tx, run, child, &closed)
-        }
+        Some(child) => record_lost(tx, run, child),
         None => Ok(()),
     }
 }
@@ -421,28 +419,6 @@ fn record_failed_start(
         Attributes::StartChildWorkflowExecutionFailedEventAttributes(attributes),
     );
     forget(tx, run, child);
-}
-
-/// Handles the usual case of [`closed`]: the parent run is open, and has recorded the child's start and not yet its close.
-/// In any other case it returns false, and changes nothing.
-pub(crate) fn close_if_awaited(
-    tx: &mut Transaction<'_>,
-    parent: &mut LoadedParent,
-    message: &EntityMessage,
-    closed: &ChildClosed,
-) -> ApplyResult<bool> {
-    let Some(run) = parent.load(tx, &closed.parent_run_id)? else {
-        return Ok(false);
-    };
-    let Some(child) = get(tx, run, message.initiated_event_id)? else {
-        return Ok(false);
-    };
-    if child.run_id.is_empty() || !is_sender(run, &child, message, closed) {
-        return Ok(false);
-    }
-
-    parent.transition(tx, |tx, run| add_close(tx, run, &child, closed))?;
-    Ok(true)
 }
 
 /// Handles a `ChildClosed` message, in the parent's run and in each run that a reset has made of it.
@@ -554,24 +530,14 @@ fn record_close(
         }
     }
 
-    add_close(tx, &mut run, &child, closed)?;
-    workflow_task::wake(tx, &mut run)?;
-    run.save(tx);
-    Ok(())
-}
-
-/// Adds the event of a child's close to its parent, and removes the child.
-fn add_close(
-    tx: &mut Transaction<'_>,
-    run: &mut Run,
-    child: &ChildRecord,
-    closed: &ChildClosed,
-) -> ApplyResult<()> {
-    let namespace = tx.namespace()?;
-    if let Some(attributes) = close_event(&namespace.name, &tx.entity.namespace_id, child, closed) {
+    let namespace = tx.namespace()?.name.clone();
+    if let Some(attributes) = close_event(&namespace, &tx.entity.namespace_id, &child, closed) {
         run.add(tx, attributes);
     }
-    forget(tx, run, child);
+    forget(tx, &mut run, &child);
+
+    workflow_task::wake(tx, &mut run)?;
+    run.save(tx);
     Ok(())
 }
 

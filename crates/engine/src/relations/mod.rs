@@ -2,5 +2,4 @@
 
 pub(crate) mod children;
 pub(crate) mod external;
-pub(crate) mod loaded_parent;
 pub(crate) mod schedule;

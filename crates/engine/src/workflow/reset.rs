@@ -27,7 +27,7 @@ use mainstay_base::limits::{CALLBACK_BYTES_MAX, CALLBACKS_MAX};
 use mainstay_base::{RunId, features, sometimes};
 
 use crate::nexus::{callbacks, in_workflow, token_sources, update_callbacks};
-use crate::relations::{children, external, loaded_parent};
+use crate::relations::{children, external};
 use crate::state::batch_request_ids::run_of_reset;
 use crate::state::convert::or_default;
 use crate::state::event::HISTORY_SERVICE;
@@ -154,7 +154,7 @@ pub(crate) fn reply_with_run(id: RunId) -> Reply {
     }))
 }
 
-/// Reads the base run's history before the event `finish`, which must be the first event of a batch, or be in one that children share.
+/// Reads the base run's history before the event `finish`, which must be the first event of a batch.
 fn read_prefix(tx: &Transaction<'_>, base: &Run, finish: i64) -> ApplyResult<Prefix> {
     if finish <= 1 || finish >= base.record.next_event_id {
         let text = "Workflow task finish ID must be > 1 && <= workflow last event ID.";
@@ -162,15 +162,13 @@ fn read_prefix(tx: &Transaction<'_>, base: &Run, finish: i64) -> ApplyResult<Pre
     }
 
     let mut batches = Vec::new();
-    for (first_event_id, mut batch) in read_batches(tx, base.id)? {
+    for (first_event_id, batch) in read_batches(tx, base.id)? {
         if first_event_id >= finish {
             break;
         }
 
         let contains_finish = first_event_id + batch.events.len() as i64 > finish;
-        if contains_finish && loaded_parent::is_shared_batch(tx, &batch)? {
-            batch.events.truncate((finish - first_event_id) as usize);
-        } else if contains_finish {
+        if contains_finish {
             let text = "StateRebuilder unable to Rebuild mutable state to event ID";
             let last = finish - 1;
             return Err(Error::invalid(format!(

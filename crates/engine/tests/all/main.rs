@@ -6,12 +6,10 @@
 mod support;
 
 mod bounded;
-mod consumed_messages;
 mod golden;
 mod ids;
 mod imports;
 mod limits;
-mod loaded_parent;
 mod orders;
 mod principals;
 mod property;

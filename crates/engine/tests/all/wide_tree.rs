@@ -19,24 +19,12 @@ use support::rebuild;
 const BATCH: usize = 256;
 
 /// A parent, its children, and the bytes that all of it wrote.
-pub(super) struct Tree {
-    pub(super) machine: Machine,
+struct Tree {
+    machine: Machine,
     written: usize,
 }
 
 impl Tree {
-    /// The parent `wf`, whose first task has asked for so many children. No message is delivered yet.
-    pub(super) fn initiated(machine: Machine, children: usize) -> Self {
-        let mut tree = Self {
-            machine,
-            written: 0,
-        };
-        tree.start();
-        let token = tree.poll("parent").expect("a first task");
-        tree.complete(token, (0..children).map(child).collect());
-        tree
-    }
-
     fn count(&mut self, changes: &[Change]) {
         self.written += changes.iter().map(size).sum::<usize>();
     }
@@ -65,7 +53,7 @@ impl Tree {
     }
 
     /// The next workflow task of a queue.
-    pub(super) fn poll(&mut self, name: &str) -> Option<TaskToken> {
+    fn poll(&mut self, name: &str) -> Option<TaskToken> {
         let rows = self.machine.store.tasks.values();
         let row = rows
             .filter(|row| row.kind() == task_row::Kind::Workflow && row.task_queue == name)
@@ -90,7 +78,7 @@ impl Tree {
         }
     }
 
-    pub(super) fn complete(&mut self, token: TaskToken, commands: Vec<Command>) {
+    fn complete(&mut self, token: TaskToken, commands: Vec<Command>) {
         let workflow_id = token.workflow_id.clone();
         let request = api::RespondWorkflowTaskCompletedRequest {
             commands,
@@ -104,24 +92,7 @@ impl Tree {
         self.apply(&workflow_id, Op::CompleteWorkflowTask(op));
     }
 
-    /// Resets the parent's current run to before an event.
-    pub(super) fn reset(&mut self, finish_event_id: i64) {
-        let request = api::ResetWorkflowExecutionRequest {
-            workflow_task_finish_event_id: finish_event_id,
-            request_id: format!("reset-{}", self.machine.log_index),
-            ..Default::default()
-        };
-        self.apply("wf", Op::Reset(request));
-    }
-
-    /// Completes all children that have a workflow task.
-    pub(super) fn complete_children(&mut self) {
-        while let Some(token) = self.poll("children") {
-            self.complete(token, vec![done()]);
-        }
-    }
-
-    pub(super) fn deliver_all(&mut self) {
+    fn deliver_all(&mut self) {
         loop {
             let mut messages = self.machine.outbox();
             messages.truncate(BATCH);
@@ -151,7 +122,7 @@ fn queue(name: &str) -> Option<TaskQueue> {
     })
 }
 
-pub(super) fn child(number: usize) -> Command {
+fn child(number: usize) -> Command {
     let attributes = command::StartChildWorkflowExecutionCommandAttributes {
         // Names of one length, so that bytes can be compared.
         workflow_id: format!("child-{number:06}"),
@@ -168,7 +139,7 @@ pub(super) fn child(number: usize) -> Command {
     }
 }
 
-pub(super) fn done() -> Command {
+fn done() -> Command {
     Command {
         command_type: CommandType::CompleteWorkflowExecution as i32,
         attributes: Some(Attributes::CompleteWorkflowExecutionCommandAttributes(
@@ -180,9 +151,17 @@ pub(super) fn done() -> Command {
 
 /// Bytes written for each of so many children, from their start to their parent's end.
 fn cost(children: usize) -> usize {
-    let mut tree = Tree::initiated(Machine::new(), children);
+    let mut tree = Tree {
+        machine: Machine::new(),
+        written: 0,
+    };
+    tree.start();
+    let token = tree.poll("parent").expect("a first task");
+    tree.complete(token, (0..children).map(child).collect());
     tree.deliver_all();
-    tree.complete_children();
+    while let Some(token) = tree.poll("children") {
+        tree.complete(token, vec![done()]);
+    }
     tree.deliver_all();
     let token = tree.poll("parent").expect("the parent is told");
     tree.complete(token, vec![done()]);

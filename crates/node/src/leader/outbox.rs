@@ -245,6 +245,11 @@ async fn exchange<R: Runtime>(
     }
     let reply = reply?;
 
+    // The destination has taken the marks, so they are not sent again.
+    with_outbox(node, source, |outbox| {
+        outbox.marks_told(destination, &batch.low_water_marks)
+    });
+
     let Some(reply::Reply::MessageOutcomes(delivered)) = reply.reply else {
         return Err(Error::Internal("unexpected response to a delivery".into()));
     };
@@ -253,12 +258,6 @@ async fn exchange<R: Runtime>(
         envelopes.len(),
         "an outcome is found by the place of its message"
     );
-
-    // The destination has taken the marks, so they are not sent again. It needs none for the messages that it has consumed.
-    with_outbox(node, source, |outbox| {
-        outbox.marks_told(destination, &batch.low_water_marks);
-        outbox.set_consumed(destination, delivered.consumed);
-    });
 
     // A message has no outcome if it did not fit into the entry, or if its receiver's slot has moved or is moving. The
     // first message always fits, so for it only a move remains. The table of slots tells where to send it next.

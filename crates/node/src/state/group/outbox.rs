@@ -69,8 +69,6 @@ struct Channel {
     slots: BTreeMap<u16, SourceSlot>,
     /// Low-water marks that the destination does not know yet.
     low_water_marks: BTreeMap<u16, u64>,
-    /// The sequences of the last batch's messages that have left no outcome at the destination.
-    consumed: BTreeSet<u64>,
     /// Whether a task delivers to this group.
     is_busy: bool,
 }
@@ -99,7 +97,7 @@ impl ParkedMessages {
 struct SourceSlot {
     /// The slot of each message's receiver, by the message's sequence.
     receiver_slots: BTreeMap<u64, u16>,
-    /// The highest acknowledged sequence. It stays 0 until a message is acknowledged that has left an outcome.
+    /// The highest acknowledged sequence.
     settled: u64,
 }
 
@@ -156,16 +154,11 @@ impl Channel {
             was_counted,
             "a message holds back its low-water mark until it is removed"
         );
+        slot.settled = slot.settled.max(id.sequence);
 
-        // A mark only serves to delete outcomes: that of this message, or of later ones whose mark it has held back.
-        let needs_mark = !self.consumed.remove(&id.sequence) || slot.settled != 0;
-        if needs_mark {
-            // The mark is the lowest sequence that still waits. If none does, it lies behind all acknowledged ones.
-            slot.settled = slot.settled.max(id.sequence);
-            let mark = slot.lowest_sequence().unwrap_or(slot.settled + 1);
-            self.low_water_marks.insert(id.source_slot, mark);
-        }
-
+        // The mark is the lowest sequence that still waits. If none does, it lies behind all acknowledged ones.
+        let mark = slot.lowest_sequence().unwrap_or(slot.settled + 1);
+        self.low_water_marks.insert(id.source_slot, mark);
         if slot.receiver_slots.is_empty() {
             self.slots.remove(&id.source_slot);
         }
@@ -406,14 +399,6 @@ impl Outbox {
         }
     }
 
-    /// Records which messages of the last batch the destination has executed without keeping an outcome. Their
-    /// acknowledgement causes no low-water mark. It replaces what was recorded before, since a repetition may leave an outcome.
-    pub(crate) fn set_consumed(&mut self, destination: u32, sequences: Vec<u64>) {
-        if let Some(channel) = self.channels.get_mut(&destination) {
-            channel.consumed = BTreeSet::from_iter(sequences);
-        }
-    }
-
     /// Whether a message is pending or parked.
     pub(crate) fn contains(&self, id: MessageId) -> bool {
         self.channels.values().any(|channel| channel.contains(id))
@@ -562,37 +547,6 @@ mod tests {
         assert_eq!(low_water_marks(&last), [(7, 31)]);
         outbox.marks_told(1, &last.low_water_marks);
         assert!(outbox.next_batch(1, true).is_none());
-    }
-
-    #[test]
-    fn a_consumed_message_causes_a_mark_only_if_it_has_held_one_back() {
-        let mut outbox = outbox();
-        outbox.set_loaded();
-        for id in [id(6, 5), id(7, 10), id(7, 20)] {
-            outbox.add(id, IN_SHARD_1);
-        }
-
-        outbox.set_consumed(1, vec![5, 10]);
-        for id in [id(6, 5), id(7, 20), id(7, 10)] {
-            outbox.remove(id);
-        }
-
-        let batch = outbox.next_batch(1, true).expect("has a mark");
-        assert_eq!(low_water_marks(&batch), [(7, 21)]);
-    }
-
-    #[test]
-    fn a_consumed_message_whose_repetition_has_left_an_outcome_causes_a_mark() {
-        let mut outbox = outbox();
-        outbox.set_loaded();
-        outbox.add(id(7, 10), IN_SHARD_1);
-
-        outbox.set_consumed(1, vec![10]);
-        outbox.set_consumed(1, Vec::new());
-        outbox.remove(id(7, 10));
-
-        let batch = outbox.next_batch(1, true).expect("has a mark");
-        assert_eq!(low_water_marks(&batch), [(7, 11)]);
     }
 
     #[test]

@@ -9,12 +9,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstay_api::record::entity_message::Body;
-use mainstay_api::record::{ChildRecord, EntityMessage, MessageOutcome, SplitsRecord};
+use mainstay_api::record::{MessageOutcome, SplitsRecord};
 use mainstay_base::Slot;
 use mainstay_base::mark::Fact;
 use mainstay_consensus::applied_index;
-use mainstay_engine::{EntityKey, Fault, MessageId, child_row};
+use mainstay_engine::{Fault, MessageId};
 use mainstay_shard::{About, METADATA_GROUP, Placement, ServedSlots, Shard, message_id};
 use mainstay_sim_runtime::{Disk, marks, trace};
 use mainstay_storage::StorageError;
@@ -40,8 +39,6 @@ struct Committed {
     shards: BTreeMap<u32, CommittedShard>,
     /// Every message that was ever in an outbox.
     sent: Messages,
-    /// Those of them that may be executed without an outcome: the releases and closes of children.
-    consumable: BTreeMap<MessageId, EntityMessage>,
     /// The first outcome of each message that was executed.
     outcomes: BTreeMap<MessageId, MessageOutcome>,
     /// The messages that each node has executed in its current batch, and the instant of that batch.
@@ -95,7 +92,6 @@ impl Contract {
             placement: Placement::of(world.shards, &SplitsRecord::default()),
             shards: BTreeMap::new(),
             sent: Messages::new(),
-            consumable: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             executions: BTreeMap::new(),
         }));
@@ -206,7 +202,7 @@ impl Committed {
         }
 
         let serving = shard.serving()?;
-        let outbox = self.read_outbox(&shard, &serving)?;
+        let outbox = read_outbox(&shard, &serving)?;
         let has_renumbered = earlier_outbox
             .keys()
             .any(|id| outbox_mistakes::has_hit(*id) && !outbox.contains_key(id));
@@ -221,32 +217,7 @@ impl Committed {
         self.check_marks_rise(group, &shard)
     }
 
-    /// The messages that a shard is responsible for. It still has rows of the slots that a split has taken from it.
-    fn read_outbox(
-        &mut self,
-        shard: &Shard,
-        serving: &ServedSlots,
-    ) -> Result<Messages, StorageError> {
-        let mut outbox = Messages::new();
-        shard.messages(&mut |message| {
-            if let Some(id) = message_id(&message).filter(|id| serving.serves(id.source_slot)) {
-                let receiver_slot = Slot::of(&message.namespace_id, &message.workflow_id);
-                outbox.insert(id, receiver_slot.get());
-
-                if matches!(
-                    message.body,
-                    Some(Body::ReleaseChild(_) | Body::ChildClosed(_))
-                ) {
-                    self.consumable.insert(id, message);
-                }
-            }
-            true
-        })?;
-        Ok(outbox)
-    }
-
-    /// A destination must be able to answer each message that its sender may still send: by executing it, as it did before, or
-    /// by finding nothing left to do.
+    /// A destination must be able to answer each message that its sender may still send: by executing it, or as it did before.
     fn check_waiting_messages(
         &mut self,
         group: u32,
@@ -274,15 +245,9 @@ impl Committed {
                 continue;
             }
             let outcome = shard.read(|rows| rows.outcome(*id))?;
-            if outcome.is_none() && executed.contains(id) {
-                let is_consumed = match self.consumable.get(id) {
-                    Some(message) => is_consumed(shard, message)?,
-                    None => false,
-                };
-                require(is_consumed, || {
-                    format!("shard {group} has executed {id:?}, and would execute it again")
-                })?;
-            }
+            require(outcome.is_some() || !executed.contains(id), || {
+                format!("shard {group} has executed {id:?}, and would execute it again")
+            })?;
 
             let first = self.outcomes.get(id);
             require(first.is_none() || first == outcome.as_ref(), || {
@@ -315,30 +280,17 @@ impl Committed {
     }
 }
 
-/// Whether the receiver of a child's release or close no longer waits for it, so that a repetition finds nothing to do.
-fn is_consumed(shard: &Shard, message: &EntityMessage) -> Result<bool, StorageError> {
-    let receiver = EntityKey {
-        namespace_id: message.namespace_id.clone(),
-        workflow_id: message.workflow_id.clone(),
-    };
-
-    match &message.body {
-        Some(Body::ReleaseChild(release)) => {
-            let Ok(run) = release.run_id.parse() else {
-                return Ok(false);
-            };
-            let child = shard.run(&receiver, run)?;
-            Ok(child.is_none_or(|child| !child.awaits_parent))
+/// The messages that a shard is responsible for. It still has rows of the slots that a split has taken from it.
+fn read_outbox(shard: &Shard, serving: &ServedSlots) -> Result<Messages, StorageError> {
+    let mut outbox = Messages::new();
+    shard.messages(&mut |message| {
+        if let Some(id) = message_id(&message).filter(|id| serving.serves(id.source_slot)) {
+            let receiver_slot = Slot::of(&message.namespace_id, &message.workflow_id);
+            outbox.insert(id, receiver_slot.get());
         }
-        Some(Body::ChildClosed(closed)) => {
-            let Ok(run) = closed.parent_run_id.parse() else {
-                return Ok(false);
-            };
-            let row = child_row(run, message.initiated_event_id);
-            Ok(shard.record::<ChildRecord>(&receiver, &row)?.is_none())
-        }
-        _ => Ok(false),
-    }
+        true
+    })?;
+    Ok(outbox)
 }
 
 /// A mark deletes the outcomes below it. So a new outcome there comes from a late copy that was executed.
