@@ -27,8 +27,7 @@ use crate::leader::timer_gathering::Gathering;
 use crate::leader::timer_scan;
 use crate::metrics::{self, timer_operation};
 use crate::node::Node;
-use crate::queues::sticky_polls;
-use crate::routing::{admission, full_disks};
+use crate::routing::{admission, full_disks, propose};
 
 /// How many runs one entry fires timers for: at least and at most.
 const RUNS: Knob<[usize; 2]> = Knob::new("timers: runs of a batch", [32, 256], &[[1, 4], [2, 2]]);
@@ -386,7 +385,7 @@ async fn fire<R: Runtime>(
     };
 
     let begun = R::Instant::now();
-    if let Err(error) = sticky_polls::submit_timers(node, group, command).await {
+    if let Err(error) = propose::propose(node, group, command).await {
         sometimes!("timers: proposal failed");
         for (task, _) in &due {
             task.failed();

@@ -8,15 +8,12 @@
 //! The node that receives the end of an activity names a spare poll of the workflow's sticky queue in the command. The entry starts the
 //! next workflow task, and the leader returns that with its reply. This node repeats the command itself, with the same id and poll, and
 //! the recorded outcome has the started task. So a failover loses no task.
-//!
-//! A leader that fires timers does the same with the spare polls at its own node.
 
 use mainstay_api::command_gate::CommandKind;
-use mainstay_api::log::command::Op;
 use mainstay_api::log::started_task::Task;
 use mainstay_api::log::{Command, Reply, ReservedPoll};
 use mainstay_api::peer::{self, call};
-use mainstay_base::{Knob, RunId, features, sometimes};
+use mainstay_base::{RunId, features, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_matching::{Poller, QueueKey, QueueKind};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
@@ -32,8 +29,6 @@ use crate::state::leaving_workers::PollOf;
 use crate::state::matching::matched_task::MatchedTask;
 use crate::state::slots::Place;
 use crate::state::spare_polls::Turn;
-
-const RESERVES_FOR_TIMERS: Knob<bool> = Knob::new("timers: reserve spare polls", true, &[false]);
 
 /// What a poll has got.
 pub(crate) enum PollOutcome {
@@ -126,34 +121,10 @@ fn describe<R: Runtime>(node: &Node<R>, queue: &QueueKey, poller: &Poller) -> Re
 
 /// Submits a command that has passed the gate. If it will create a sticky workflow task, a spare poll is reserved for that, and gets it.
 pub(crate) async fn submit<R: Runtime>(node: &Node<R>, mut call: Execute) -> Result<Reply, Error> {
-    match reserve(node, call.command_mut()) {
-        Some(poll) => submit_for_poll(node, call, poll).await,
-        None => call.submit(node).await,
-    }
-}
-
-/// Proposes a batch of timers to a group. If a spare poll waits here for one of the workflow tasks that follow, it gets that task.
-pub(crate) async fn submit_timers<R: Runtime>(
-    node: &Node<R>,
-    group: u32,
-    mut command: Command,
-) -> Result<Reply, Error> {
-    let Some(poll) = reserve_for_timers(node, group, &mut command) else {
-        return propose::propose(node, group, command).await;
+    let Some(poll) = reserve(node, call.command_mut()) else {
+        return call.submit(node).await;
     };
-    sometimes!("timers: spare poll reserved");
 
-    // Without an id, a repetition at the next leader would find the timers gone, and not learn of the started task.
-    let call = Execute::with_id(node, Place::Group(group), Box::new(command));
-    submit_for_poll(node, call, poll).await
-}
-
-/// Submits a command that names a spare poll, and sends `poll` the task that it starts.
-async fn submit_for_poll<R: Runtime>(
-    node: &Node<R>,
-    call: Execute,
-    poll: oneshot::Sender<WorkflowTask>,
-) -> Result<Reply, Error> {
     let call = ExecuteForPoll(call);
     let node = node.clone();
     // The worker waits for the result too, so this must go on if its caller goes away.
@@ -192,39 +163,7 @@ fn reserve<R: Runtime>(
         name: name.into(),
         kind: QueueKind::Workflow,
     };
-    reserve_in(node, &queue, command)
-}
-
-/// Like [`reserve`], for a batch of timers. It reserves one poll at most, since a leader's answer has room for one task.
-fn reserve_for_timers<R: Runtime>(
-    node: &Node<R>,
-    group: u32,
-    command: &mut Command,
-) -> Option<oneshot::Sender<WorkflowTask>> {
-    let Some(Op::FireTimers(fire)) = &command.op else {
-        return None;
-    };
-    // A batch with several namespaces has no queues below, so the first one stands for all.
-    let may_reserve = has_spare_polls(node, &fire.rows.first()?.namespace_id)
-        && RESERVES_FOR_TIMERS.get()
-        && command_gate::would_admit(node, CommandKind::Dispatch, || group);
-    if !may_reserve {
-        return None;
-    }
-
-    let queues = reserved_polls::sticky_queues_after_timers(node, fire);
-    queues
-        .iter()
-        .find_map(|queue| reserve_in(node, queue, command))
-}
-
-/// Reserves a spare poll of a queue, if it has one, and names it in the command. Returns the sender for the poll's task.
-fn reserve_in<R: Runtime>(
-    node: &Node<R>,
-    queue: &QueueKey,
-    command: &mut Command,
-) -> Option<oneshot::Sender<WorkflowTask>> {
-    let (poll, task_sender) = node.state().spare_polls.reserve(queue)?;
+    let (poll, task_sender) = node.state().spare_polls.reserve(&queue)?;
     command.reserved_polls.push(ReservedPoll {
         request_id: RunId::from_random(R::random()).to_string(),
         ..poll

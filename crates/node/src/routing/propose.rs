@@ -79,15 +79,6 @@ impl Execute {
         }
     }
 
-    /// A command that gets an id even if it is idempotent, since a repetition must get the reply of the first proposal.
-    pub(crate) fn with_id<R: Runtime>(node: &Node<R>, place: Place, command: Box<Command>) -> Self {
-        Self {
-            place,
-            proposal: proposal_with_id(node),
-            command,
-        }
-    }
-
     pub(crate) fn command_mut(&mut self) -> &mut Command {
         &mut self.command
     }
@@ -164,11 +155,7 @@ pub(crate) fn first_proposal<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Pro
     if node.is_single_node() || OpSpec::of(op).is_idempotent {
         return Proposal::default();
     }
-    proposal_with_id(node)
-}
 
-/// The first proposal of a command whose outcome the shard is to remember.
-fn proposal_with_id<R: Runtime>(node: &Node<R>) -> Proposal {
     // The id holds a time, by whose age the command's outcome is forgotten. So it must not be too early, as the clock of a node that
     // has just started may be.
     let command_id = mainstay_shard::command_id(

@@ -219,18 +219,6 @@ fn after_timers<R: Runtime>(node: &Node<R>, fire: &FireTimers) -> Vec<ExpectedTa
         .collect()
 }
 
-/// The sticky queues in which a batch of timers is likely to create tasks that its entry may start.
-pub(crate) fn sticky_queues_after_timers<R: Runtime>(
-    node: &Node<R>,
-    fire: &FireTimers,
-) -> Vec<QueueKey> {
-    after_timers(node, fire)
-        .into_iter()
-        .filter(|task| task.sticky)
-        .map(|task| task.queue)
-        .collect()
-}
-
 /// Whether an entry of timers, which names no namespace, would start tasks as entries of their own do.
 fn may_start_tasks<R: Runtime>(node: &Node<R>, fire: &FireTimers) -> bool {
     let level = node.level().now();

@@ -1,5 +1,5 @@
 //! Spare polls: up to half of a sticky queue's polls at this node are kept back, and not sent to the queue's owner. They wait here so that they
-//! can be reserved for the workflow task that follows an activity or a timer.
+//! can be reserved for the workflow task that follows an activity of their worker.
 //!
 //! A poll is *spare* while it is kept back, and *reserved* once a command names it. This module only keeps the spare polls;
 //! `queues::sticky_polls` reserves them. A single node needs none, since all polls wait in its own queues (`routing::reserved_polls`).
