@@ -13,6 +13,10 @@ use crate::{Failure, bounded, host_paths, run};
 
 const TRAINS_WITHIN: Duration = Duration::from_secs(1800);
 
+/// For a program that counts, rustc tells the linker to keep unused functions. But those of RocksDB's C API refer to files
+/// that its library omits. A function that is discarded never runs, so no count is lost with it.
+const DISCARD_UNUSED_FUNCTIONS: &str = "-Clink-arg=-Wl,--gc-sections";
+
 /// Builds the server, and answers where it is. What has not changed since the last time is not done again.
 pub fn build() -> Result<PathBuf, Failure> {
     let directory = target::directory("guided");
@@ -41,9 +45,9 @@ pub fn build() -> Result<PathBuf, Failure> {
 
 fn compile(directory: &Path, flag: &str) -> Result<PathBuf, Failure> {
     let host = Target::host()?;
-    run(&mut host.cargo(
+    let mut cargo = host.cargo(
         &[
-            "build",
+            "rustc",
             "--release",
             "--package",
             "mainstay",
@@ -52,7 +56,9 @@ fn compile(directory: &Path, flag: &str) -> Result<PathBuf, Failure> {
         ],
         directory,
         &[flag],
-    )?)?;
+    )?;
+    run(cargo.args(["--", DISCARD_UNUSED_FUNCTIONS]))?;
+
     Ok(directory.join(host.to_string()).join("release/mainstay"))
 }
 
