@@ -134,6 +134,10 @@ impl StateStore for GuardedStore<Arc<dyn StateStore>> {
         self.store.estimate_bytes(from, to)
     }
 
+    fn live_blob_bytes(&self) -> u64 {
+        self.store.live_blob_bytes()
+    }
+
     fn figures(&self) -> StoreFigures {
         self.store.figures()
     }

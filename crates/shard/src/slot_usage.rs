@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use mainstay_api::log::Command;
 use mainstay_base::Slot;
 
+use crate::keys::after;
 use crate::listed::SLOTS_COUNTED;
 use crate::{SPLITS_MAX, Shard};
 
@@ -60,7 +61,28 @@ impl Shard {
             key.extend_from_slice(&(slot as u16).to_be_bytes());
             key
         };
-        self.store
-            .estimate_bytes(&first_key_of(slots.start), &first_key_of(slots.end))
+        let (from, to) = (first_key_of(slots.start), first_key_of(slots.end));
+
+        let table_bytes = self.store.estimate_bytes(&from, &to);
+        table_bytes + self.estimate_blob_bytes(table_bytes)
+    }
+
+    /// Estimates the bytes in blob files of those entities of this shard that take `table_bytes` in tables.
+    ///
+    /// Workflows are spread over shards and slots by a hash, so a share of the tables has about the same share of the
+    /// large values. Within a shard nearly all of those belong to entities, so its indexes get none.
+    fn estimate_blob_bytes(&self, table_bytes: u64) -> u64 {
+        let blob_bytes = self.store.live_blob_bytes();
+        if blob_bytes == 0 {
+            return 0;
+        }
+
+        let bytes_in = |from: &[u8], to: &[u8]| self.store.estimate_bytes(from, to).max(1) as f64;
+        let (shard_from, shard_to) = self.keys.whole();
+        let entities = self.keys.entities();
+
+        let share_of_store = bytes_in(&shard_from, &shard_to) / bytes_in(&[], &[u8::MAX; 8]);
+        let share_of_shard = table_bytes as f64 / bytes_in(&entities, &after(&entities));
+        (blob_bytes as f64 * share_of_store * share_of_shard) as u64
     }
 }

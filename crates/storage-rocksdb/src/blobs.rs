@@ -50,6 +50,12 @@ pub(crate) fn share_files(options: &mut Options) {
     options.set_blob_gc_force_threshold(FORCING_SHARE);
 }
 
+/// The bytes of the blob files without their garbage. A deleted value counts until a compaction drops its key.
+pub(crate) fn live_bytes(db: &DB) -> u64 {
+    number(db, "rocksdb.live-blob-file-size")
+        .saturating_sub(number(db, "rocksdb.live-blob-file-garbage-size"))
+}
+
 /// The garbage that [`BlobCollector::reclaim`] would collect: 0 unless there is enough of it.
 pub(crate) fn reclaimable_bytes(db: &DB) -> u64 {
     garbage_above(db, PARTS_WHILE_RECLAIMING).unwrap_or(0)

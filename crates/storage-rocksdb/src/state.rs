@@ -373,17 +373,12 @@ impl StateStore for RocksState {
     }
 
     fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
-        let sizes = self
-            .db
-            .get_approximate_sizes(&[Range::new(from, to), Range::new(&[], &[u8::MAX; 8])]);
-        let [range_bytes, total_bytes] = sizes[..] else {
-            return 0;
-        };
+        let sizes = self.db.get_approximate_sizes(&[Range::new(from, to)]);
+        sizes.first().copied().unwrap_or(0)
+    }
 
-        // RocksDB does not know which keys its blob files belong to, so the range gets a proportional share of them.
-        let blob_share =
-            figures::blob_bytes(&self.db) as f64 * range_bytes as f64 / total_bytes.max(1) as f64;
-        range_bytes + blob_share as u64
+    fn live_blob_bytes(&self) -> u64 {
+        blobs::live_bytes(&self.db)
     }
 
     fn figures(&self) -> StoreFigures {

@@ -351,6 +351,10 @@ impl StateStore for RowCache {
         self.store.estimate_bytes(from, to)
     }
 
+    fn live_blob_bytes(&self) -> u64 {
+        self.store.live_blob_bytes()
+    }
+
     fn figures(&self) -> StoreFigures {
         self.store.figures()
     }

@@ -137,7 +137,8 @@ pub trait StateStore: StateView + 'static {
     /// If it cannot be made.
     fn export(&self) -> Result<Box<dyn StateView>, StorageError>;
 
-    /// About how many bytes the keys in `from..to` take on the medium. Blocks.
+    /// About how many bytes the keys in `from..to` take on the medium, without those in
+    /// [blob files](Self::live_blob_bytes). Blocks.
     fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
         let mut bytes = 0;
         // A read error only makes the estimate too low. Code that needs the rows will report it.
@@ -146,6 +147,11 @@ pub trait StateStore: StateView + 'static {
             true
         });
         bytes
+    }
+
+    /// The bytes of the large values that the store keeps apart, in blob files. It cannot tell which keys they belong to.
+    fn live_blob_bytes(&self) -> u64 {
+        0
     }
 
     /// Figures for metrics.

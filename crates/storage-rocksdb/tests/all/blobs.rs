@@ -90,6 +90,20 @@ fn compaction_copies_no_value_and_drops_files_of_deleted_ones() {
 }
 
 #[test]
+fn garbage_in_shared_files_is_not_counted_as_live() {
+    let store = Store::filled();
+    store.delete(|number| number % 2 == 0);
+
+    // The export keeps the garbage from being collected.
+    let _export = store.state.export().expect("exports");
+    store.state.reclaim().expect("reclaims");
+
+    let half = u64::from(VALUES) * VALUE_BYTES / 2;
+    assert!(store.blob_bytes() >= 2 * half);
+    assert!((half..half + MIB).contains(&store.state.live_blob_bytes()));
+}
+
+#[test]
 fn reclaiming_frees_files_that_few_values_keep_once_no_export_has_them() {
     let store = Store::filled();
     let before = store.blob_files();

@@ -4,4 +4,5 @@ mod blobs;
 mod lists;
 mod pair;
 mod same_log_same_state;
+mod shard_size;
 mod stores;
