@@ -77,32 +77,36 @@ def relative_cpu(subject: Subject, ratios: list[float]) -> Iterator[None]:
 
 def run_rounds(given: argparse.Namespace, starts: dict[str, Start], load: Path, demands: list[Demand]) -> Results:
     results: Results = {(demand, name): Rounds() for demand in demands for name in starts}
-    for number, demand in itertools.product(range(given.rounds), demands):
+
+    # Each demand has a new server, unless that must be filled with sleepers first, which takes minutes.
+    turns = [demands] if given.sleepers and demands else [[demand] for demand in demands]
+
+    for number, turn in itertools.product(range(given.rounds), turns):
         # The order alternates, so that no server always runs first.
         for name, start in reversed(starts.items()) if number % 2 else starts.items():
-            rounds = results[demand, name]
             with (
                 tempfile.TemporaryDirectory(prefix="mainstay-compare-") as data,
                 start(Path(data)) as subject,
                 # A server that was running already has kept its sleepers.
                 sleeping(subject, load, 0 if subject.foreign_pids else given.sleepers),
             ):
-                observer = relative_cpu(subject, rounds.relative_cpu)
-                figures = measure(subject, load, demand.clients, given.seconds, given.warmup, observer, given.load, demand.offered_per_second)
+                for demand in turn:
+                    rounds = results[demand, name]
+                    observer = relative_cpu(subject, rounds.relative_cpu)
+                    figures = measure(subject, load, demand.clients, given.seconds, given.warmup, observer, given.load, demand.offered_per_second)
 
-            rounds.figures.append(figures)
-            print(f"round {number + 1}, {demand}, {name}: {figures.cpu_ms:.2f} ms, {figures.per_second:.1f} a second", flush=True)
+                    rounds.figures.append(figures)
+                    print(f"round {number + 1}, {demand}, {name}: {figures.cpu_ms:.2f} ms, {figures.per_second:.1f} a second", flush=True)
     return results
 
 
-def offered_demands(offers: list[Offer], results: Results) -> list[Demand]:
+def relative_demands(percentages: list[float], results: Results) -> list[Demand]:
     """A percentage is of the highest throughput of the slowest server, so that all can bear the load."""
     highest: dict[str, float] = {}
     for (_, name), rounds in results.items():
         highest[name] = max(highest.get(name, 0.0), median(run.per_second for run in rounds.figures))
 
-    rates = [min(highest.values()) * offer.number / 100 if offer.is_percent else offer.number for offer in offers]
-    return [Demand(offered_per_second=rate) for rate in rates]
+    return [Demand(offered_per_second=min(highest.values()) * percent / 100) for percent in percentages]
 
 
 def count_work(given: argparse.Namespace, load: Path) -> dict[tuple[int, str], counts.Counts]:
@@ -226,8 +230,12 @@ def main() -> None:
             stack.enter_context(sleeping(foreign, load, given.sleepers))
             starts["running Temporal"] = lambda _: nullcontext(foreign)
 
-        results = run_rounds(given, starts, load, [Demand(clients) for clients in given.clients])
-        results |= run_rounds(given, starts, load, offered_demands(given.offer, results))
+        absolute = [Demand(clients) for clients in given.clients]
+        absolute += [Demand(offered_per_second=offer.number) for offer in given.offer if not offer.is_percent]
+        results = run_rounds(given, starts, load, absolute)
+
+        percentages = [offer.number for offer in given.offer if offer.is_percent]
+        results |= run_rounds(given, starts, load, relative_demands(percentages, results))
     counted = {} if given.no_counts else count_work(given, load)
 
     beside = f" ({given.sleepers:,} sleep)" if given.sleepers else ""
