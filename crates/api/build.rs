@@ -42,9 +42,11 @@ const OWN_FILES: [&str; 18] = [
     "mainstay/admin/v1/admin.proto",
 ];
 /// Fields that are seldom set and would make every reply large to move.
-const BOXED: [&str; 8] = [
+const BOXED: [&str; 10] = [
     ".mainstay.record.v1.NamespaceRecord.migration",
     ".mainstay.record.v1.RunRecord.clock",
+    ".mainstay.record.v1.RunRecord.notice",
+    ".mainstay.record.v1.RunRecord.retention",
     ".mainstay.log.v1.Reply.eager_workflow_task",
     ".mainstay.log.v1.WorkflowTaskStarted.response",
     ".mainstay.log.v1.ActivityTaskStarted.response",
@@ -55,11 +57,12 @@ const BOXED: [&str; 8] = [
 /// The folders of `temporalio-protos` in which imports are looked up.
 const TEMPORAL_INCLUDES: [&str; 4] = ["api_upstream", "testsrv_upstream", "grpc", ""];
 /// The files of `temporalio-protos` that are compiled, with all that they import.
-const ROOTS: [&str; 6] = [
+const ROOTS: [&str; 7] = [
     "temporal/api/workflowservice/v1/service.proto",
     "temporal/api/operatorservice/v1/service.proto",
     "temporal/api/testservice/v1/request_response.proto",
     "temporal/api/errordetails/v1/message.proto",
+    "temporal/api/notificationservice/v1/request_response.proto",
     "google/rpc/status.proto",
     "health/v1/health.proto",
 ];

@@ -238,9 +238,17 @@ pub const ADMIN_SERVICE: Table = &[
     ),
     (
         Needs::Namespace(Rights::READ),
-        &["ExplainQuery", "GetTaskQueueLimits", "ListTaskQueueLimits"],
+        &[
+            "ExplainQuery",
+            "GetRunRetention",
+            "GetTaskQueueLimits",
+            "ListTaskQueueLimits",
+        ],
     ),
-    (Needs::Namespace(Rights::WRITE), &["SetTaskQueueLimits"]),
+    (
+        Needs::Namespace(Rights::WRITE),
+        &["KeepRun", "SetTaskQueueLimits"],
+    ),
     // An imported history could forge principals and results.
     (
         Needs::Namespace(Rights::ADMIN),

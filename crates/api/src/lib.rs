@@ -5,6 +5,7 @@
 
 mod addressed;
 mod archive;
+pub mod close_rules;
 pub mod command_gate;
 mod departure;
 pub mod grpc;

@@ -6,6 +6,9 @@ use crate::record::{MigrationRecord, NamespaceRecord};
 /// The identity in the command's requests.
 pub const IDENTITY: &str = "mainstay migrate";
 
+/// The type of the workflows by which the command measures how late its source's lists are. No notice reports their close.
+pub const MARKER: &str = "mainstay-migrate-marker";
+
 impl NamespaceRecord {
     /// Whether nothing may run in it, since the other side of its migration is in charge.
     #[must_use]

@@ -4,10 +4,10 @@
 //! `node` all read it.
 
 use mainstay_base::features::{
-    ABORTABLE_SPLITS, ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, FAULT_ISOLATION, FIRST, MIGRATIONS,
-    NEXUS, OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW, OPERATION_PUT_ACCESS,
-    OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, OPERATION_REPAIR_RELATION, STANDALONE_ACTIVITIES,
-    STANDBY_FENCE,
+    ABORTABLE_SPLITS, ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, CLOSE_RULES, FAULT_ISOLATION, FIRST,
+    MIGRATIONS, NEXUS, OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW,
+    OPERATION_PUT_ACCESS, OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, OPERATION_REPAIR_RELATION,
+    STANDALONE_ACTIVITIES, STANDBY_FENCE,
 };
 
 use crate::command_gate::CommandKind;
@@ -152,6 +152,8 @@ fn row(op: &Op) -> OpSpec {
         Op::DeliverMessages(_) => engine(FIRST, "DeliverMessages", UPDATE).idempotent(),
         Op::AcknowledgeMessages(_) => engine(FIRST, "AcknowledgeMessages", UPDATE).idempotent(),
         Op::RepairRelation(_) => engine(OPERATION_REPAIR_RELATION, "RepairWorkflow", UPDATE),
+        // Its kind is `Stop`, so that a run can be kept before a restored cluster is released and deletes it.
+        Op::KeepRun(_) => engine(CLOSE_RULES, "KeepRun", UPDATE).kind(Stop),
         Op::CreateSchedule(_) => engine(FIRST, "CreateSchedule", SCHEDULE).new_work().creating(),
         Op::UpdateSchedule(_) => engine(FIRST, "UpdateSchedule", SCHEDULE).new_work(),
         Op::PatchSchedule(request) if request.patch.as_ref().is_some_and(only_pauses) => engine(FIRST, "PatchSchedule", SCHEDULE).new_work().kind(Stop),

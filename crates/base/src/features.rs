@@ -277,6 +277,12 @@ pub const DEPARTURES: u32 = 5;
 /// The fields that Temporal's API gained for server 1.33 are stored and obeyed.
 pub const API_1_33: u32 = 5;
 
+/// A namespace's data can ask for a notice when a run closes, and set the retention by status and type. A run can be kept.
+pub const CLOSE_RULES: u32 = 5;
+
+/// A completion callback can go to a Nexus handler on a worker.
+pub const HANDLER_CALLBACKS: u32 = 5;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 5] = [
     (1, "0.1.0"),

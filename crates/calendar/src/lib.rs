@@ -19,4 +19,5 @@ mod zones;
 
 pub use canonical::{SpecError, canonical, canonical_at, show_defaults};
 pub use cron::{CronError, CronSchedule};
+pub use span::parse as parse_span;
 pub use spec::{Occurrence, Spec, read_time, rfc3339, rfc3339_millis, rfc3339_nanos};

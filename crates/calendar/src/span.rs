@@ -13,7 +13,7 @@ const LENGTH_MAX: usize = 18;
 ///
 /// # Errors
 /// Temporal's text, which quotes what was written.
-pub(crate) fn parse(level: u32, text: &str) -> Result<i64, String> {
+pub fn parse(level: u32, text: &str) -> Result<i64, String> {
     let length_max = if level >= features::STEADY_CALENDARS {
         usize::MAX
     } else {

@@ -9,7 +9,7 @@ use mainstay_api::log::{self, Reply, ReservedPoll};
 use mainstay_api::record::{ActivityRecord, TimerRow, timer_row::Kind};
 use mainstay_base::{features, sometimes};
 
-use crate::nexus::{callbacks, in_workflow, standalone};
+use crate::nexus::{callbacks, in_workflow, notices, standalone};
 use crate::state::run::Run;
 use crate::state::run_clock;
 use crate::state::run_timers::end_backoff;
@@ -161,6 +161,10 @@ fn fire_for_workflow(
                     return Ok(());
                 }
                 return lifecycle::erase(tx, &run);
+            }
+            Kind::Callback if row.id == notices::GIVE_UP_TIMER_ID => {
+                notices::give_up_timer_fired(tx, &mut run, &row)?;
+                has_changed = true;
             }
             // Callbacks are retried after their run has closed.
             Kind::Callback => callbacks::timer_fired(tx, &run, &row)?,

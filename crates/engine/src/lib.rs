@@ -36,14 +36,17 @@ pub use due_timers::is_timer_of_running_task;
 pub use error::Error;
 pub use error_codec::{encoded_outcome, outcome_of, result_of};
 pub use migration::{ensure_not_held, ensure_takes_copies};
+pub use nexus::notices::GIVE_UP_TIMER_ID;
 pub use nexus::standalone;
 pub use note::{Note, ScheduleNote};
 pub use relations::children::{request_id as request_id_of_child, row as child_row};
 pub use relations::external::request_id_of_resent;
 pub use repairs::{Repair, repair};
+pub use state::close_rules;
 pub use state::event::{HISTORY_SERVICE, ends_run};
 pub use state::outbox::is_below_mark;
 pub use state::requests::row_of_start;
+pub use state::retention::give_up_ns;
 pub use state::run::listed_run;
 pub use state::run_clock::{shard_ns, skipped_ns};
 pub use state::run_version::{
@@ -62,6 +65,7 @@ pub use workflow::close_attempt::{Call, closing, remembers, subject};
 pub use workflow::copy::{check as check_copy, check_under as check_copy_under};
 pub use workflow::describe::describe;
 pub use workflow::describe::signal_request_ids;
+pub use workflow::keep::read_retention;
 pub use workflow::past::check as check_past;
 pub use workflow::reset::RESETTER;
 pub use workflow::time_skipping::fast_forward;
@@ -77,7 +81,7 @@ use std::sync::Arc;
 use state::transaction::Transaction;
 use tasks::workflow_task;
 use workflow::{
-    cancellation, close_attempt, early_limits, import, options, pause, reset, signals, start,
+    cancellation, close_attempt, early_limits, import, keep, options, pause, reset, signals, start,
     time_skipping,
 };
 
@@ -288,6 +292,7 @@ fn dispatch<'a>(tx: &mut Transaction<'a>, command: &'a log::Command) -> ApplyRes
         }
         Op::DeliverMessages(body) => messages::deliver(tx, body),
         Op::AcknowledgeMessages(body) => messages::acknowledge(tx, body),
+        Op::KeepRun(body) => keep::keep(tx, body),
         Op::RepairRelation(body) => repairs::apply(tx, body),
         _ => Err(Error::Internal(format!("the engine has no handler for {}", spec.metric)).into()),
     }

@@ -5,7 +5,7 @@ use mainstay_api::record::NamespaceRecord;
 use mainstay_api::record::migration_record::Phase;
 
 use crate::state::transaction::Transaction;
-use crate::workflow::copy;
+use crate::workflow::{copy, keep};
 use crate::{ApplyResult, Error, empty, schedule};
 
 /// The phases in which the target is not open yet. In `Fenced` the source is being stopped.
@@ -59,6 +59,7 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyRes
             let id = id.parse().map_err(|_| Error::invalid("Invalid RunId."))?;
             copy::remove(tx, id)?;
         }
+        Some(Change::KeptRun(kept)) => return keep::keep(tx, kept),
         Some(Change::ScheduledBy(by)) => copy::link(tx, by)?,
         Some(Change::Schedule(copied)) => schedule::put_copy(tx, copied)?,
         None => return Err(Error::invalid("change must be set").into()),

@@ -37,6 +37,11 @@ pub enum Note {
         /// The id of the entity that it is for.
         receiver: String,
     },
+    /// The notice of a run's close will never reach its target.
+    NoticeGivenUp {
+        /// The run's namespace.
+        namespace_id: String,
+    },
     /// A workflow task timed out.
     WorkflowTaskTimedOut {
         /// The namespace in which it happened.

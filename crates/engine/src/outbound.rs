@@ -1,11 +1,14 @@
 //! The calls that a shard's leader makes for Nexus operations and callbacks: what a task row asks it to send, and where results go.
 
+use std::sync::Arc;
+
+use mainstay_api::close_rules::Notice;
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::log::{
     CompleteNexusOperation, EndNexusAttempt, NexusCompletion, NexusResult, Reply,
 };
 use mainstay_api::record::{
-    CallAttempts, CallbackRecord, NexusOperationRecord, TaskRow, task_row::Kind,
+    CallAttempts, CallbackRecord, NamespaceRecord, NexusOperationRecord, TaskRow, task_row::Kind,
 };
 use mainstay_api::temporal::common::v1::{Link, callback, link};
 use mainstay_api::temporal::enums::v1::EventType;
@@ -16,15 +19,15 @@ use mainstay_base::EntityKind;
 pub use crate::nexus::callbacks::{AFTER_DELETION_NS, destination};
 pub use crate::nexus::describe::{show_blocked, show_blocked_standalone};
 pub use crate::nexus::operation::{awaits_start, next_timeout};
-use crate::nexus::{callbacks, in_workflow, standalone};
+use crate::nexus::{callbacks, in_workflow, notices, standalone};
 use crate::state::convert::{or_default, time_ns};
 use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::store::{EntityKey, Fault, Store};
 use crate::state::transaction::Transaction;
-use crate::state::{run_clock, updates};
+use crate::state::{retention, run_clock, updates};
 use crate::workflow::start::{event_link, event_reference, request_reference};
-use crate::workflow::{lifecycle, report};
+use crate::workflow::{lifecycle, notice, report};
 use crate::{ApplyResult, Context, Stop, empty, standalone_activity};
 
 /// Whether a task row is a call for the leader, and not a task for workers.
@@ -46,6 +49,11 @@ pub enum Call {
     /// Delivers a completion to a callback. The number is the time at which the workflow, update or activity ended, in
     /// nanoseconds. A result without a payload is an empty one.
     Callback(callback::Nexus, NexusCompletion, i64),
+    /// Delivers a completion to a Nexus handler on a worker. The text is the request id, which all attempts share.
+    Handler(callback::NexusHandler, NexusCompletion, String),
+    /// Delivers the notice of a run's close to the target in the shard's copy of the namespace. The leader's own copy may be
+    /// older than the rule that has asked for the notice.
+    Notice(Box<Notice>, Arc<NamespaceRecord>),
 }
 
 /// Reads the call of a task row. None if nothing waits for that row any more.
@@ -77,12 +85,16 @@ fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> ApplyResult<Option<Call>> {
     if row.kind() == Kind::Callback && standalone_activity::has_run(tx, &row.run_id)? {
         let callback = standalone_activity::callbacks::completion(tx, row)?;
         return Ok(callback.map(|(record, completion, close_ns)| {
-            Call::Callback(target_of(record), completion, close_ns)
+            delivery(&row.run_id, record, completion, close_ns)
         }));
     }
     if row.kind() == Kind::Callback {
         let run = Run::load(tx, &row.run_id)?;
         let callback = callbacks::find(tx, &run, id)?.filter(|record| has_row(&record.attempts));
+        if callback.is_some() && notices::has_id(&run, id) {
+            let notice = notice::read(tx, &run, &namespace.name)?;
+            return Ok(Some(Call::Notice(Box::new(notice), namespace)));
+        }
         return callback.map_or(Ok(None), |record| {
             callback_of(tx, &run, record, &namespace.name)
         });
@@ -185,19 +197,28 @@ fn callback_of(
         token: String::new(),
         started_ns,
     };
-    Ok(Some(Call::Callback(
-        target_of(record),
+    Ok(Some(delivery(
+        &run.record.run_id,
+        record,
         completion,
         close_ns,
     )))
 }
 
-/// The URL and the headers of a callback.
-fn target_of(record: CallbackRecord) -> callback::Nexus {
+/// The call that brings a completion to a callback of a run.
+fn delivery(
+    run_id: &str,
+    record: CallbackRecord,
+    completion: NexusCompletion,
+    close_ns: i64,
+) -> Call {
     match record.callback.and_then(|callback| callback.variant) {
-        Some(callback::Variant::Nexus(target)) => target,
+        Some(callback::Variant::Nexus(target)) => Call::Callback(target, completion, close_ns),
+        Some(callback::Variant::NexusHandler(handler)) => {
+            Call::Handler(handler, completion, format!("{run_id}-{}", record.id))
+        }
         // An imported history may have other kinds. Their call fails for its URL.
-        _ => callback::Nexus::default(),
+        _ => Call::Callback(callback::Nexus::default(), completion, close_ns),
     }
 }
 
@@ -284,6 +305,11 @@ pub(crate) fn end_attempt(
         (Kind::Callback, _) => {
             let mut run = Run::load(tx, &report.run_id)?;
             callbacks::end_attempt(tx, &mut run, report)?;
+            if notices::has_id(&run, report.id) {
+                notices::attempt_ended(tx, &mut run, report.id)?;
+            }
+            retention::rearm(tx, &mut run.record);
+
             // A deleted run was only kept for its callbacks.
             if run.record.is_deleted && run.record.undelivered_callback_count == 0 {
                 lifecycle::erase(tx, &run)?;

@@ -278,6 +278,11 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         {
             too_low("moving a missed run needs", features::MISSED_RUNS)
         }
+        Op::ImportCopy(copy)
+            if level < features::CLOSE_RULES && matches!(copy.change, Some(Change::KeptRun(_))) =>
+        {
+            too_low("keeping a run needs", features::CLOSE_RULES)
+        }
         Op::PutArchive(archive) if level < features::STANDBY_FENCE && archive.every_s != 0 => {
             too_low(
                 "an interval of restore points needs",
@@ -304,6 +309,7 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         Op::PutFence(_) => too_low("a fence needs", needed),
         Op::PutArchival(_) => too_low("archival needs", needed),
         Op::RepairRelation(_) => too_low("the repair of lost messages needs", needed),
+        Op::KeepRun(_) => too_low("keeping a run needs", needed),
         Op::ChangeDeployment(_) => too_low("worker deployments need", needed),
         Op::ChangeNexusEndpoint(_) => too_low("Nexus needs", needed),
         Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_) | Op::ImportCopy(_) => lagging(),

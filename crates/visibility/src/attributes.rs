@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mainstay_api::close_rules;
 use mainstay_api::temporal::enums::v1::IndexedValueType as Kind;
 use mainstay_base::EntityKind;
 
@@ -57,8 +58,10 @@ const COLUMNS: [(&str, Column, Kind); 16] = [
 ];
 
 /// Attributes that exist in every namespace but are kept among a row's search attributes.
-const PREDEFINED: [(&str, Kind); 32] = [
+const PREDEFINED: [(&str, Kind); 34] = [
     ("MainstayActivityFailures", Kind::Int),
+    (close_rules::NOTICE_ATTRIBUTE, Kind::Keyword),
+    (close_rules::KEPT_ATTRIBUTE, Kind::Datetime),
     ("TemporalChangeVersion", Kind::KeywordList),
     ("BinaryChecksums", Kind::KeywordList),
     ("BuildIds", Kind::KeywordList),

@@ -4,18 +4,20 @@
 
 use std::collections::BTreeSet;
 
+use mainstay_api::close_rules::is_notice;
 use mainstay_api::log::EndNexusAttempt;
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::record::call_attempts::State;
 use mainstay_api::record::{CallbackRecord, TimerRow, task_row, timer_row};
 use mainstay_api::temporal::common::v1::{Callback, callback::Variant};
 use mainstay_base::limits::{CALLBACK_BYTES_MAX, CALLBACKS_MAX};
-use mainstay_base::sometimes;
 use mainstay_base::time::NANOS_PER_SECOND;
+use mainstay_base::{features, sometimes};
 use prost::Message;
 
 use crate::nexus::attempts::{self, Call};
 use crate::state::convert::or_default;
+use crate::state::retention;
 use crate::state::run::Run;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, numbered};
@@ -24,9 +26,27 @@ use crate::{ApplyResult, Error};
 /// How long a deleted run stays for its callbacks to be delivered.
 pub const AFTER_DELETION_NS: i64 = 600 * NANOS_PER_SECOND;
 
-/// The scheme and authority of a callback's URL. Calls to one destination share a queue and a circuit breaker.
+/// The destination in a callback's task rows. Calls to one destination share a queue and a circuit breaker.
 #[must_use]
-pub fn destination(callback: Option<&Callback>) -> &str {
+pub fn destination(record: &CallbackRecord) -> &str {
+    stored_or_origin(&record.destination, record.callback.as_ref())
+}
+
+/// The destination of a callback that goes to a worker. It is stored in the record, since it is empty below its feature level.
+pub(super) fn handler_destination(callback: Option<&Callback>) -> Option<String> {
+    match &callback?.variant {
+        Some(Variant::NexusHandler(handler)) => {
+            Some(format!("worker://{}", handler.task_queue_name))
+        }
+        _ => None,
+    }
+}
+
+/// The `stored` destination of a callback, or without one the scheme and authority of its URL.
+pub(super) fn stored_or_origin<'a>(stored: &'a str, callback: Option<&'a Callback>) -> &'a str {
+    if !stored.is_empty() {
+        return stored;
+    }
     let Some(Variant::Nexus(nexus)) = callback.and_then(|callback| callback.variant.as_ref())
     else {
         return "";
@@ -104,8 +124,8 @@ pub(crate) fn add_distinct(
     let mut seen = BTreeSet::new();
     records.retain(|record| {
         // The callbacks of an update are distinct if different requests have attached them.
-        let is_by_request = !record.update_id.is_empty()
-            && tx.has(mainstay_base::features::CALLBACKS_COME_WITH_UPDATES);
+        let is_by_request =
+            !record.update_id.is_empty() && tx.has(features::CALLBACKS_COME_WITH_UPDATES);
         let request_id = is_by_request.then(|| record.attached_request_id.clone());
         seen.insert((
             record.update_id.clone(),
@@ -140,12 +160,12 @@ pub(super) fn put(tx: &mut Transaction<'_>, run: &Run, record: &CallbackRecord) 
 }
 
 /// The outbound call that delivers a callback.
-fn call<'a>(run_id: &'a str, id: i64, callback: Option<&'a Callback>) -> Call<'a> {
+fn call<'a>(run_id: &'a str, record: &'a CallbackRecord) -> Call<'a> {
     Call {
         kind: task_row::Kind::Callback,
         run_id,
-        id,
-        destination: destination(callback),
+        id: record.id,
+        destination: destination(record),
     }
 }
 
@@ -159,8 +179,15 @@ pub(crate) fn is_under_way(record: &CallbackRecord) -> bool {
 
 /// Schedules the delivery of a callback whose workflow, update or activity has ended. The caller stores the record.
 pub(crate) fn schedule(tx: &mut Transaction<'_>, run_id: &str, record: &mut CallbackRecord) {
-    call(run_id, record.id, record.callback.as_ref())
-        .schedule(tx, record.attempts.get_or_insert_default());
+    if tx.has(features::HANDLER_CALLBACKS)
+        && let Some(destination) = handler_destination(record.callback.as_ref())
+    {
+        record.destination = destination;
+    }
+
+    let mut attempts = record.attempts.take().unwrap_or_default();
+    call(run_id, record).schedule(tx, &mut attempts);
+    record.attempts = Some(attempts);
 }
 
 /// Records the result of an attempt in a callback, and sets the timer for a retry. The caller stores the record.
@@ -183,8 +210,8 @@ pub(crate) fn take_result(
         _ => return Err(attempts::malformed().into()),
     };
 
-    let attempts = record.attempts.get_or_insert_default();
-    call(&report.run_id, record.id, record.callback.as_ref()).end(tx, attempts, state, failure);
+    let mut attempts = record.attempts.take().unwrap_or_default();
+    call(&report.run_id, record).end(tx, &mut attempts, state, failure);
     if state == State::BackingOff {
         sometimes!("nexus: callback backs off");
         tx.add_timer(tx.timer(
@@ -194,19 +221,21 @@ pub(crate) fn take_result(
             attempts.next_ns,
         ));
     }
+    record.attempts = Some(attempts);
     Ok(())
 }
 
 /// Schedules the next call if the backoff is over.
 pub(crate) fn retry_if_due(tx: &mut Transaction<'_>, run_id: &str, record: &mut CallbackRecord) {
-    call(run_id, record.id, record.callback.as_ref())
-        .retry_if_due(tx, record.attempts.get_or_insert_default());
+    let mut attempts = record.attempts.take().unwrap_or_default();
+    call(run_id, record).retry_if_due(tx, &mut attempts);
+    record.attempts = Some(attempts);
 }
 
 /// Removes what a callback has in the indexes of tasks and timers.
-pub(crate) fn withdraw(tx: &mut Transaction<'_>, run_id: &str, record: CallbackRecord) {
-    let mut attempts = record.attempts.unwrap_or_default();
-    call(run_id, record.id, record.callback.as_ref()).withdraw(tx, &mut attempts);
+pub(crate) fn withdraw(tx: &mut Transaction<'_>, run_id: &str, mut record: CallbackRecord) {
+    let mut attempts = record.attempts.take().unwrap_or_default();
+    call(run_id, &record).withdraw(tx, &mut attempts);
     if attempts.next_ns != 0 {
         tx.remove_timer(tx.timer(
             run_id,
@@ -217,10 +246,14 @@ pub(crate) fn withdraw(tx: &mut Transaction<'_>, run_id: &str, record: CallbackR
     }
 }
 
-/// The callbacks of a run that are for the end of the workflow, and not for an update.
+/// The callbacks of a run that are for the end of the workflow, and not for an update. A notice is none of them: it is about
+/// this run alone, and no other may inherit it.
 pub(crate) fn of_workflow(tx: &Transaction<'_>, run: &Run) -> Result<Vec<CallbackRecord>, Fault> {
     let mut records = all(tx, run)?;
     records.retain(|record| record.update_id.is_empty());
+    if tx.has(features::CLOSE_RULES) {
+        records.retain(|record| !is_notice(record.callback.as_ref()));
+    }
     Ok(records)
 }
 
@@ -238,6 +271,8 @@ pub(crate) fn deliver_where(
         put(tx, run, &record);
         run.record.undelivered_callback_count += 1;
     }
+
+    retention::rearm(tx, &mut run.record);
     Ok(())
 }
 
@@ -258,6 +293,7 @@ pub(crate) fn deliver_again(tx: &mut Transaction<'_>, run_id: &str, id: i64) -> 
     schedule(tx, run_id, &mut record);
     put(tx, &run, &record);
     run.record.undelivered_callback_count += 1;
+    retention::rearm(tx, &mut run.record);
     run.save_uncounted(tx);
     Ok(())
 }

@@ -15,6 +15,7 @@ use mainstay_api::temporal::workflow::v1::{
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
 use prost_types::Duration;
 
+use crate::nexus::callbacks::{handler_destination, stored_or_origin};
 use crate::state::convert::{duration, or_default, time};
 
 /// A timeout as the API shows it: absent if it is 0.
@@ -167,11 +168,12 @@ pub fn show_blocked(
         }
     }
 
-    for callback in described
-        .callbacks
-        .iter_mut()
-        .filter(|callback| is_blocked(super::callbacks::destination(callback.callback.as_ref())))
-    {
+    for callback in &mut described.callbacks {
+        let of_handler = handler_destination(callback.callback.as_ref()).unwrap_or_default();
+        if !is_blocked(stored_or_origin(&of_handler, callback.callback.as_ref())) {
+            continue;
+        }
+
         let states = [
             CallbackState::Scheduled as i32,
             CallbackState::Blocked as i32,

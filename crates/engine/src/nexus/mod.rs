@@ -9,6 +9,7 @@ pub(crate) mod attempts;
 pub(crate) mod callbacks;
 pub(crate) mod describe;
 pub(crate) mod in_workflow;
+pub(crate) mod notices;
 pub(crate) mod operation;
 pub mod standalone;
 pub(crate) mod token_sources;

@@ -6,6 +6,7 @@
 //! [`run::Run::add_at`]).
 
 pub mod batch_request_ids;
+pub mod close_rules;
 pub(crate) mod convert;
 pub(crate) mod early_limits;
 pub(crate) mod event;
@@ -14,6 +15,7 @@ pub(crate) mod inherited_version;
 pub(crate) mod invariants;
 pub(crate) mod outbox;
 pub(crate) mod requests;
+pub(crate) mod retention;
 pub(crate) mod run;
 pub(crate) mod run_clock;
 pub(crate) mod run_limits;

@@ -26,6 +26,7 @@ use prost::Message;
 use crate::state::early_limits;
 use crate::state::event::{self, Attributes, NewEvent};
 use crate::state::invariants;
+use crate::state::retention;
 use crate::state::run_clock;
 use crate::state::run_limits::HistoryLimits;
 use crate::state::search_attributes;
@@ -765,6 +766,7 @@ pub fn listed_run(entity: &EntityKey, run: RunRecord, mut details: RunDetails) -
 
     // These search attributes exist only in the visibility record, and not in the run's details.
     let attributes = &mut details.search_attributes;
+    retention::show(attributes, &run);
     if is_open {
         search_attributes::show_activity_failures(attributes, run.activity_failures);
     } else if run.external_payload_count > 0 {

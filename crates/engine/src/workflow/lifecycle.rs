@@ -6,7 +6,7 @@
 use mainstay_api::RawHistory;
 use mainstay_api::record::{ActivityRecord, UserTimerRecord};
 use mainstay_api::record::{
-    RunDetails, RunRecord, TaskRow, TimerRow, child_closed, task_row, timer_row,
+    RunDetails, RunRecord, RunRetention, TaskRow, TimerRow, child_closed, task_row, timer_row,
 };
 use mainstay_api::temporal::common::v1::{Callback, Link};
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
@@ -24,7 +24,7 @@ use mainstay_api::temporal::sdk::v1::UserMetadata;
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{RunId, features, sometimes};
 
-use crate::nexus::{callbacks, in_workflow, update_callbacks};
+use crate::nexus::{callbacks, in_workflow, notices, update_callbacks};
 use crate::relations::{children, external};
 use crate::state::convert::{deadline, duration, least, nanos, or_default, time, time_ns};
 use crate::state::event::HISTORY_SERVICE;
@@ -37,7 +37,9 @@ use crate::state::run_limits::HistoryLimits;
 use crate::state::run_timers::{arm_run_timer, end_backoff, timer};
 use crate::state::store::{Fault, Row, Table};
 use crate::state::transaction::{Transaction, decode, numbered};
-use crate::state::{run_clock, run_version, search_attributes, version_attributes};
+use crate::state::{
+    close_rules, retention, run_clock, run_version, search_attributes, version_attributes,
+};
 use crate::tasks::retry::{self, Decision};
 use crate::tasks::speculative;
 use crate::tasks::workflow_task::{self, TaskFailure};
@@ -321,6 +323,7 @@ pub(crate) fn close(
         update_callbacks::abort(tx, run)?;
     }
 
+    notices::begin(tx, run)?;
     begin_retention(tx, run, tx.now())?;
 
     // The execution record mirrors the current run, so it is written again.
@@ -336,15 +339,30 @@ fn is_current(tx: &Transaction<'_>, run: &Run) -> Result<bool, Fault> {
     Ok(execution.is_some_and(|execution| execution.current_run_id == run.record.run_id))
 }
 
-/// Arms the timer at which the namespace's retention period ends for a run that closed at `from_ns`. Without a period, the run is kept.
+/// Arms the timer at which the retention ends for a run that closed at `from_ns`. Without a period, the run is kept.
 pub(crate) fn begin_retention(
     tx: &mut Transaction<'_>,
     run: &mut Run,
     from_ns: i64,
 ) -> ApplyResult<()> {
-    let retention = tx.namespace()?.retention_ns;
-    if retention > 0 {
-        let due = from_ns.saturating_add(retention);
+    let namespace = tx.namespace()?;
+    let by_rule = close_rules::retention_ns(&namespace.data, &run.record)
+        .filter(|_| tx.has(features::CLOSE_RULES));
+
+    // The timer of such a run may move later, so the run stores what it follows from.
+    if by_rule.is_some() || run.record.notice.is_some() || run.record.retention.is_some() {
+        sometimes!(by_rule.is_some(), "retention: set by a rule");
+        run.record.retention = Some(Box::new(RunRetention {
+            end_ns: deadline(from_ns, by_rule.unwrap_or(namespace.retention_ns)),
+            callbacks_end_ns: deadline(from_ns, namespace.retention_ns),
+            kept_until_ns: retention::kept_until_ns(&run.record),
+        }));
+        retention::rearm(tx, &mut run.record);
+        return Ok(());
+    }
+
+    if namespace.retention_ns > 0 {
+        let due = from_ns.saturating_add(namespace.retention_ns);
         run.record.retention_timer_ns = due;
         tx.add_timer(timer(tx, run, timer_row::Kind::Retention, due));
     }
@@ -813,6 +831,7 @@ pub(crate) fn erase_rows(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()>
     requests::forget(tx, Kind::Cancel, details.cancel_request_id.as_bytes());
     requests::forget(tx, Kind::Reset, details.reset_request_id.as_bytes());
     callbacks::drop_pending(tx, run)?;
+    notices::drop_pending(tx, run);
 
     for table in Table::ALL.iter().copied().filter(|table| table.is_of_run()) {
         for (id, _) in tx.scan(table, run.id)? {

@@ -26,7 +26,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_base::limits::{CALLBACK_BYTES_MAX, CALLBACKS_MAX};
 use mainstay_base::{RunId, features, sometimes};
 
-use crate::nexus::{callbacks, in_workflow, token_sources, update_callbacks};
+use crate::nexus::{callbacks, in_workflow, notices, token_sources, update_callbacks};
 use crate::relations::{children, external};
 use crate::state::batch_request_ids::run_of_reset;
 use crate::state::convert::or_default;
@@ -266,6 +266,8 @@ pub(crate) fn pass_callbacks(
     superseded: &mut Run,
     next: &mut ReplayState,
 ) -> Result<(), Fault> {
+    notices::name_next_run(superseded, next.run.id);
+
     let is_same_chain = superseded.details(tx).first_execution_run_id
         == next.run.details(tx).first_execution_run_id;
     if !is_same_chain {

@@ -215,6 +215,9 @@ fn is_timer_awaited(shard: &Shard, run: &NamedRun, row: &TimerRow) -> Result<boo
         Kind::NexusOperation => run
             .read::<NexusOperationRecord>(shard, Table::NexusOperation, &item_id)?
             .is_some_and(|operation| operation.timer_ns == due_ns),
+        Kind::Callback if row.id == mainstay_engine::GIVE_UP_TIMER_ID => {
+            record.is_some_and(|record| mainstay_engine::give_up_ns(&record) == due_ns)
+        }
         Kind::Callback => run
             .read::<CallbackRecord>(shard, Table::Callback, &item_id)?
             .and_then(|callback| callback.attempts)

@@ -527,6 +527,11 @@ impl RunAudit {
                 record.clock.as_ref().map_or(0, |clock| clock.timer_ns),
                 "its fast-forward",
             ),
+            (
+                Kind::Callback,
+                mainstay_engine::give_up_ns(record),
+                "the end of its notice",
+            ),
         ] {
             if due_ns != 0 {
                 self.expect_timer(shard, kind, 0, due_ns, what)?;
@@ -672,7 +677,7 @@ impl RunAudit {
         let what = format!("callback {}", callback.id);
 
         if attempts.task_sequence != 0 {
-            let destination = outbound::destination(callback.callback.as_ref());
+            let destination = outbound::destination(callback);
             self.expect_task(
                 shard,
                 task_row::Kind::Callback,

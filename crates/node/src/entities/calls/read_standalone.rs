@@ -67,7 +67,7 @@ impl LeaderCall for ReadActivity {
         // Only the leader's memory says which callbacks wait behind an open circuit breaker.
         let mut blocked_callbacks = Vec::new();
         for callback in &record.callbacks {
-            let name = outbound::destination(callback.callback.as_ref());
+            let name = outbound::destination(callback);
             let destination = Destination::new(&self.namespace_id, name);
             if node
                 .state()

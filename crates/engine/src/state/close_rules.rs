@@ -1,0 +1,138 @@
+//! What a namespace's data asks for when a run closes: a notice, and a retention by status and type.
+//!
+//! The rules are read from the shard's own copy of the namespace, so all replicas decide alike. A value that does not parse sets
+//! nothing: only a release that did not know its key can have stored it.
+
+use std::ops::RangeInclusive;
+
+use mainstay_api::close_rules::{
+    self, DEFAULT_GIVE_UP_AFTER, DEFAULT_STATUSES, Data, GIVE_UP_AFTER, MOVED_TO, STATUSES,
+};
+use mainstay_api::migration::MARKER;
+use mainstay_api::record::{NamespaceRecord, RunRecord};
+use mainstay_api::temporal::enums::v1::NamespaceState;
+use mainstay_base::features;
+use mainstay_base::time::{NANOS_PER_DAY, NANOS_PER_SECOND};
+
+/// The periods for which a rule or an operator can keep a run, in nanoseconds.
+pub const RETENTION_NS: RangeInclusive<i64> = 10 * NANOS_PER_SECOND..=36_500 * NANOS_PER_DAY;
+/// The periods for which a notice can be retried, in nanoseconds. Its run stays meanwhile, so this bounds what a dead target costs.
+pub const GIVE_UP_AFTER_NS: RangeInclusive<i64> = 10 * NANOS_PER_SECOND..=30 * NANOS_PER_DAY;
+
+/// Parses the value of a rule, in nanoseconds. `None` if it is no duration, or not in `allowed`.
+///
+/// It has the grammar of schedules and not that of settings, since only that one is fixed by the feature level.
+#[must_use]
+pub fn period_ns(text: &str, allowed: &RangeInclusive<i64>) -> Option<i64> {
+    mainstay_calendar::parse_span(features::CLOSE_RULES, text.trim())
+        .ok()
+        .filter(|nanos| allowed.contains(nanos))
+}
+
+/// The retention of a closed run by the most specific rule that it matches, in nanoseconds.
+pub(crate) fn retention_ns(data: &Data, run: &RunRecord) -> Option<i64> {
+    // A namespace without a rule must not pay for the keys below.
+    close_rules::retention_rules(data).next()?;
+
+    let status = close_rules::status_name(run.status());
+    close_rules::retention_keys(status, &run.workflow_type)
+        .iter()
+        .find_map(|key| period_ns(data.get(key)?, &RETENTION_NS))
+}
+
+/// Whether a run that has just closed gets a notice.
+pub(crate) fn wants_notice(namespace: &NamespaceRecord, run: &RunRecord) -> bool {
+    let data = &namespace.data;
+    if close_rules::target(data).is_none() {
+        return false;
+    }
+
+    // These closes are no outcomes of the user's work: a namespace's deletion terminates all its runs, a migration
+    // terminates those that go on at its target, and its markers time out.
+    let is_housekeeping = namespace.state() == NamespaceState::Deleted
+        || close_rules::value(data, MOVED_TO).is_some()
+        || run.workflow_type == MARKER;
+    if is_housekeeping {
+        return false;
+    }
+
+    let status = close_rules::status_name(run.status());
+    let wanted = close_rules::value(data, STATUSES).unwrap_or(DEFAULT_STATUSES);
+    close_rules::items(wanted).any(|name| name == status)
+}
+
+/// How long a notice is retried, in nanoseconds.
+pub(crate) fn give_up_after_ns(data: &Data) -> i64 {
+    close_rules::value(data, GIVE_UP_AFTER)
+        .into_iter()
+        .chain([DEFAULT_GIVE_UP_AFTER])
+        .find_map(|text| period_ns(text, &GIVE_UP_AFTER_NS))
+        .unwrap_or(NANOS_PER_DAY)
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
+
+    use super::*;
+
+    fn data(entries: &[(&str, &str)]) -> Data {
+        let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
+        entries.iter().map(owned).collect()
+    }
+
+    fn closed(status: Status, workflow_type: &str) -> RunRecord {
+        RunRecord {
+            status: status as i32,
+            workflow_type: workflow_type.into(),
+            ..RunRecord::default()
+        }
+    }
+
+    #[test]
+    fn the_most_specific_valid_rule_sets_the_retention() {
+        let rules = data(&[
+            ("mainstay.retention.Completed", "10s"),
+            ("mainstay.retention.type.Order", "20s"),
+            ("mainstay.retention.Failed.type.Order", "1m30s"),
+            ("mainstay.retention.type.Emptied", ""),
+            ("mainstay.retention.type.Invalid", "9s"),
+        ]);
+        let seconds = |status, workflow_type| {
+            retention_ns(&rules, &closed(status, workflow_type)).map(|ns| ns / NANOS_PER_SECOND)
+        };
+
+        assert_eq!(seconds(Status::Failed, "Order"), Some(90));
+        assert_eq!(seconds(Status::Completed, "Order"), Some(20));
+        assert_eq!(seconds(Status::Completed, "Emptied"), Some(10));
+        assert_eq!(seconds(Status::Completed, "Invalid"), Some(10));
+        assert_eq!(seconds(Status::Failed, "Other"), None);
+    }
+
+    #[test]
+    fn a_notice_needs_a_target_its_status_and_a_namespace_that_is_in_charge() {
+        let is_wanted = |entries: &[(&str, &str)], status, workflow_type| {
+            let namespace = NamespaceRecord {
+                data: data(entries),
+                ..NamespaceRecord::default()
+            };
+            wants_notice(&namespace, &closed(status, workflow_type))
+        };
+        let url = (close_rules::URL, "https://hooks.example");
+        let failures = (STATUSES, "Failed, TimedOut");
+
+        assert!(is_wanted(&[url, failures], Status::TimedOut, "Order"));
+        assert!(!is_wanted(&[url, failures], Status::Completed, "Order"));
+        assert!(!is_wanted(&[failures], Status::Failed, "Order"));
+
+        assert!(is_wanted(&[url], Status::Completed, "Order"));
+        assert!(!is_wanted(&[url], Status::ContinuedAsNew, "Order"));
+
+        assert!(!is_wanted(&[url], Status::TimedOut, MARKER));
+        assert!(!is_wanted(
+            &[url, (MOVED_TO, "shop")],
+            Status::Failed,
+            "Order"
+        ));
+    }
+}
