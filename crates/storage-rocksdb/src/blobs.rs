@@ -13,11 +13,12 @@ use std::sync::Mutex;
 use std::{fs, io};
 
 use mainstay_base::sync::lock;
-use mainstay_storage::StorageError;
+use mainstay_storage::{Budget, StorageError};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, Options};
 
 use crate::figures::number;
-use crate::{EXPORTS, io_error_at, storage_error, usage};
+use crate::usage::{self, RESERVE_BYTES, file_bytes};
+use crate::{EXPORTS, io_error_at, storage_error};
 
 /// A value of at least this size goes into a blob file. Smaller ones gain more from the dictionaries of tables.
 const VALUE_BYTES_MIN: u64 = 32 << 10;
@@ -36,9 +37,6 @@ const PARTS_WHILE_RECLAIMING: u64 = 16;
 /// The window is at most one in so many files. Its live values are on the disk twice until it is collected.
 const WINDOWS: u64 = 8;
 const NO_WINDOW: f64 = 0.0;
-/// Collecting never takes the disk's free space below this. It is the part of a node's reserve that must be left for it
-/// to accept the results of workers, and the entries of its leaders.
-const KEPT_FREE_BYTES: u64 = 160 << 20;
 /// With this share of garbage in the window, RocksDB begins compactions for its sake. Below it, only those that happen
 /// anyway copy values. With zero, a store that has become idle would never stop.
 const FORCING_SHARE: f64 = 0.1;
@@ -123,13 +121,16 @@ fn choose_window(db: &DB, directory: &Path, parts: u64) -> Result<f64, StorageEr
         return Ok(NO_WINDOW);
     }
 
-    // The window moves on by itself, so it must fit whichever files come into it. It leaves the compactions of tables
-    // their space, and half of the rest to new work.
-    let usage = usage::of(db, directory, 0)?;
-    let kept_free = usage.for_compaction + KEPT_FREE_BYTES;
-    let room = usage.available.saturating_sub(kept_free) / 2;
-    let largest = largest_file_bytes(directory).map_err(|error| io_error_at(directory, &error))?;
+    // A full node needs collecting most, so that may use the part of the reserve that the results of workers may use.
+    // It leaves half of that room to them.
+    let budget = Budget {
+        max_bytes: None,
+        reserve_bytes: RESERVE_BYTES,
+    };
+    let room = budget.room_for_results(usage::of(db, directory, 0)?) / 2;
 
+    // The window moves on by itself, so it must fit whichever files come into it.
+    let largest = largest_file_bytes(directory).map_err(|error| io_error_at(directory, &error))?;
     let files = number(db, "rocksdb.num-blob-files");
     Ok(window_of(files, room / largest.max(1)))
 }
@@ -154,15 +155,8 @@ fn largest_file_bytes(directory: &Path) -> io::Result<u64> {
     let mut largest = 0;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        if !entry.file_name().as_encoded_bytes().ends_with(b".blob") {
-            continue;
-        }
-
-        match entry.metadata() {
-            Ok(metadata) => largest = largest.max(metadata.len()),
-            // A compaction may delete a file at any time.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
+        if entry.file_name().as_encoded_bytes().ends_with(b".blob") {
+            largest = largest.max(file_bytes(&entry)?);
         }
     }
     Ok(largest)

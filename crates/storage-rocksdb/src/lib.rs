@@ -19,6 +19,7 @@ pub use log::RocksLog;
 pub use malloc::{malloc_bytes, release_freed_memory, tune_allocator};
 pub use pair::{Pair, Place};
 pub use state::{RocksState, open_for_reading};
+pub use usage::RESERVE_BYTES;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,14 +1,17 @@
 //! How much space a database takes on its disk. The sizes come from the file system, because RocksDB does not count its
 //! write-ahead log and files that it is about to delete.
 
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use mainstay_storage::{StorageError, Usage};
 use rocksdb::{DB, properties};
 
 use crate::{background_jobs, figures, io_error_at, storage_error};
 
+/// Free disk space at which new commands are refused. It is needed for work that was already accepted, and for
+/// compaction.
+pub const RESERVE_BYTES: u64 = 256 << 20;
 /// The most that one compaction writes before it frees its input. RocksDB's own limit is set to half of this, since the
 /// last table that it adds to a compaction may overlap as much again. Level 0 together with its base level is smaller.
 pub(crate) const COMPACTION_BYTES: u64 = 1 << 30;
@@ -51,7 +54,7 @@ struct FileSizes {
 /// Adds up the sizes of a database's files, in total and for its tables alone. Blob files are left out.
 fn file_sizes(directory: &Path) -> io::Result<FileSizes> {
     let mut sizes = FileSizes::default();
-    for entry in std::fs::read_dir(directory)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name().into_encoded_bytes();
 
@@ -59,17 +62,21 @@ fn file_sizes(directory: &Path) -> io::Result<FileSizes> {
         if name.ends_with(b".blob") {
             continue;
         }
-        let bytes = match entry.metadata() {
-            Ok(metadata) => metadata.len(),
-            // A compaction may delete a file at any time.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-            Err(error) => return Err(error),
-        };
 
+        let bytes = file_bytes(&entry)?;
         sizes.total += bytes;
         if name.ends_with(b".sst") {
             sizes.tables += bytes;
         }
     }
     Ok(sizes)
+}
+
+/// The size of a file of a database. It is 0 if the file is gone, since a compaction may delete one at any time.
+pub(crate) fn file_bytes(entry: &fs::DirEntry) -> io::Result<u64> {
+    match entry.metadata() {
+        Ok(metadata) => Ok(metadata.len()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(error),
+    }
 }

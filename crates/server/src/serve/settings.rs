@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use bytesize::ByteSize;
 use mainstay_node::{REPLICAS, Scaling};
 use mainstay_storage::Budget;
+use mainstay_storage_rocksdb::RESERVE_BYTES;
 use thiserror::Error;
 
 pub use super::addresses::resolve;
@@ -26,9 +27,6 @@ use crate::global_flags::Global;
 use crate::telemetry::{LogLevel, LogSettings, TelemetryError};
 
 const DEV_SHARDS: u32 = 4;
-/// Free disk space at which new commands are refused. It is needed for work that was already accepted, and for
-/// compaction.
-const RESERVE_BYTES: u64 = 256 << 20;
 /// The smallest disk budget: the write buffers already take as much.
 const DISK_BUDGET_MIN_BYTES: u64 = 48 << 20;
 
