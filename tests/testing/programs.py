@@ -78,3 +78,8 @@ class Programs:
     def java(self, name: str) -> list[str]:
         folder = TESTS / "java/secured"
         return [*JAVA, "-cp", f"{folder / 'target/classes'}:{java_libraries(folder, self.scratch)}", f"mainstay.{name.title()}"]
+
+
+def start_workflow(workflow_type: str = "Order") -> str:
+    """A line of shell that starts a workflow at TEMPORAL_ADDRESS: the cheapest test that reaches a server."""
+    return f"temporal workflow start --type {workflow_type} --task-queue q --workflow-id w"

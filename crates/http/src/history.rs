@@ -13,6 +13,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 };
 use mainstay_base::escape::printable_json;
 use mainstay_base::limits::{HISTORY_COUNT_CEILING, IMPORT_SIZE_MAX};
+use mainstay_base::text::{copying_mistake, to_utf8, validated};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor};
 use serde::Deserialize;
@@ -219,10 +220,10 @@ impl Events {
     /// # Errors
     /// What is wrong with the text. Reading stops at the first event that exceeds the limits of an import.
     pub fn read_history(&self, file: &[u8]) -> Result<HistoryFile, String> {
-        let text = mainstay_base::text::to_utf8(file)
-            .map_err(|_| "invalid UTF-16: an unpaired surrogate")?;
+        let bytes = to_utf8(file).map_err(|_| "invalid UTF-16: an unpaired surrogate")?;
+        let text = validated(&bytes).map_err(|error| format!("line {}: {error}", error.line))?;
         let history: &RawValue =
-            serde_json::from_slice(&text).map_err(|error| format!("invalid JSON: {error}"))?;
+            serde_json::from_str(text).map_err(|error| invalid_json(text, &error))?;
 
         let HistoryFields {
             events,
@@ -272,6 +273,20 @@ impl Events {
             namespace,
             unknown,
         })
+    }
+}
+
+/// Explains why a file's text is not JSON.
+fn invalid_json(text: &str, error: &serde_json::Error) -> String {
+    // A whole history may be on one line, and its strings may hold any character. So only the place of the error is
+    // examined, for the length of a Markdown fence. Lines and columns count from 1, the latter in bytes.
+    let line = text.lines().nth(error.line().saturating_sub(1));
+    let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..));
+    let rejected: String = rest.unwrap_or_default().chars().take(3).collect();
+
+    match copying_mistake(&rejected) {
+        Some(cause) => format!("invalid JSON: {error}: {cause}"),
+        None => format!("invalid JSON: {error}"),
     }
 }
 

@@ -206,6 +206,29 @@ impl Observation {
         Ok(observation)
     }
 
+    /// The types of all workflows.
+    #[must_use]
+    pub fn workflow_types(&self) -> BTreeSet<&str> {
+        self.workflows
+            .values()
+            .map(|workflow| workflow.workflow_type.as_str())
+            .collect()
+    }
+
+    /// The types of all activities that workflows have scheduled. Local activities are not among them.
+    #[must_use]
+    pub fn activity_types(&self) -> BTreeSet<&str> {
+        let mut types = BTreeSet::new();
+        for event in self.workflows.values().flat_map(Workflow::events) {
+            if let Attributes::ActivityTaskScheduledEventAttributes(scheduled) = event
+                && let Some(activity_type) = &scheduled.activity_type
+            {
+                types.insert(activity_type.name.as_str());
+            }
+        }
+        types
+    }
+
     /// Adds the faults and workflows from one server's file of notes, which has a JSON value on each line. A workflow
     /// is keyed by its name and the number of earlier servers that had that name. `mask` is as in [`Self::read`].
     fn add_server(&mut self, directory: &Path, notes: &[u8], mask: Option<&Mask>) {

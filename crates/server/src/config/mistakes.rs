@@ -1,24 +1,14 @@
 //! Explains a line that is not valid TOML, and says how to write it. The parser's own messages speak of its grammar.
 
-/// Quotes that word processors and web pages put in the place of `"` and `'`.
-const TYPOGRAPHIC_QUOTES: &str = "“”„‟«»‘’‚‛′″";
+use mainstay_base::text::copying_mistake;
 
 /// Explains a line that the TOML parser has rejected. If the mistake is not a common one, returns `parser_message`.
 pub fn explain(line: &str, parser_message: &str) -> String {
     let code = without_comment(line).trim();
 
-    // These mistakes come from copying text out of a document or a web page.
-    if let Some(quote) = code.chars().find(|c| TYPOGRAPHIC_QUOTES.contains(*c)) {
-        return format!("{quote} is a quote of a word processor; write \" instead");
-    }
-    if let Some(invisible) = code.chars().find(|c| is_invisible(*c)) {
-        return format!(
-            "it has an invisible character (U+{:04X}); delete it, or write a space",
-            u32::from(invisible)
-        );
-    }
-    if code.starts_with("```") {
-        return "this line belongs to a page about the file; delete it".into();
+    // `trim` would remove a no-break space at either end of the line.
+    if let Some(mistake) = copying_mistake(without_comment(line)) {
+        return mistake;
     }
     if code.starts_with('{') {
         return "this is not TOML; `mainstay config example` prints a file to begin with".into();
@@ -98,13 +88,6 @@ fn without_comment(line: &str) -> &str {
     line
 }
 
-/// Whether a character looks like a blank or like nothing, but is no whitespace to TOML.
-fn is_invisible(c: char) -> bool {
-    let is_unusual_space = c.is_whitespace() && !" \t\r\n".contains(c);
-    let has_no_width = matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\0');
-    is_unusual_space || has_no_width
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -118,6 +101,10 @@ mod tests {
             ),
             (
                 "port =\u{a0}7",
+                "it has an invisible character (U+00A0); delete it, or write a space",
+            ),
+            (
+                "\u{a0}port = 7",
                 "it has an invisible character (U+00A0); delete it, or write a space",
             ),
             ("insecure = yes", "write insecure = true"),

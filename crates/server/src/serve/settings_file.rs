@@ -77,18 +77,14 @@ pub fn text(bytes: &[u8]) -> Result<String, Mistake> {
     let bytes =
         mainstay_base::text::to_utf8(bytes).unwrap_or_else(|lossy| lossy.into_bytes().into());
 
-    match std::str::from_utf8(&bytes) {
+    match mainstay_base::text::validated(&bytes) {
         // Old editors end lines with a carriage return alone.
         Ok(text) if !text.contains('\n') => Ok(text.replace('\r', "\n")),
         Ok(text) => Ok(text.to_owned()),
-        Err(error) => {
-            let before = bytes.iter().take(error.valid_up_to());
-            let line = 1 + before.filter(|byte| **byte == b'\n').count();
-            Err(Mistake {
-                line,
-                what: "a character is not UTF-8; save the file as UTF-8".into(),
-            })
-        }
+        Err(error) => Err(Mistake {
+            line: error.line,
+            what: error.to_string(),
+        }),
     }
 }
 

@@ -12,7 +12,7 @@ use mainstay_workflow_testing::verdict::Baseline;
 use super::error::TestError;
 use super::report::Report;
 use super::run::Run;
-use super::{Runner, project_file};
+use super::{Runner, exceptions, project_file};
 use crate::commands::supervised::{counted, first_line};
 use crate::output::{printable_lines, say};
 
@@ -47,6 +47,9 @@ impl Runner {
         // The mask removes the parts of workflow names that differ between runs, such as random ids.
         let mask = apply_mask(&mut first, &mut second, listed)?;
         let flags = &self.suite.flags;
+        self.warnings
+            .extend(exceptions::warnings(flags, &first.seen));
+
         let may_differ = flags.may_differ.iter().cloned().collect();
         let exceptions = flags
             .may_differ

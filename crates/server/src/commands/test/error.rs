@@ -2,7 +2,8 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::str::Utf8Error;
+
+use mainstay_base::text::NotUtf8;
 
 use super::flags::FAULTS_FILE_MAX;
 use crate::child::SpawnError;
@@ -72,8 +73,9 @@ pub enum ProjectFileError {
     WorkingDirectory(#[source] io::Error),
     #[error(transparent)]
     Read(#[from] SettingsFileError),
+    /// A mistake whose cure is known.
     #[error("{path}, line {line}: {reason}")]
-    Encoding {
+    Mistake {
         path: PathBuf,
         line: usize,
         reason: String,
@@ -95,8 +97,13 @@ pub enum FaultsFileError {
     NotASmallFile,
     #[error("invalid UTF-16")]
     InvalidUtf16,
-    #[error("it is not UTF-8")]
-    InvalidUtf8(#[from] Utf8Error),
+    #[error("line {}: {source}", .source.line)]
+    InvalidUtf8 {
+        #[from]
+        source: NotUtf8,
+    },
+    #[error("line {line}: {reason}")]
+    Miscopied { line: usize, reason: String },
     #[error("line {line}: {source}")]
     InvalidFault {
         line: usize,

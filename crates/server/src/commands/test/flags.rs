@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, value_parser};
+use mainstay_base::text::{copying_mistake, to_utf8, validated};
 use mainstay_chaos::{Fault, Faults, Kind, Plan, Profile};
 
 use super::error::FaultsFileError;
@@ -153,18 +154,22 @@ pub fn read_faults(file: &Path) -> Result<BTreeSet<Fault>, FaultsFileError> {
     }
 
     let bytes = fs::read(file)?;
-    let text = mainstay_base::text::to_utf8(&bytes).map_err(|_| FaultsFileError::InvalidUtf16)?;
-    let text = str::from_utf8(&text)?.replace("\r\n", "\n");
+    let text = to_utf8(&bytes).map_err(|_| FaultsFileError::InvalidUtf16)?;
+    let text = validated(&text)?.replace("\r\n", "\n");
 
     let mut faults = BTreeSet::new();
     for (text, line) in text.split(['\n', '\r']).map(str::trim).zip(1..) {
         if text.is_empty() || text.starts_with('#') {
             continue;
         }
-        faults.insert(
-            text.parse()
-                .map_err(|source| FaultsFileError::InvalidFault { line, source })?,
-        );
+
+        let fault = text
+            .parse::<Fault>()
+            .map_err(|source| match copying_mistake(text) {
+                Some(reason) => FaultsFileError::Miscopied { line, reason },
+                None => FaultsFileError::InvalidFault { line, source },
+            })?;
+        faults.insert(fault);
     }
 
     if faults.is_empty() {

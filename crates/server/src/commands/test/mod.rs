@@ -3,6 +3,7 @@
 mod advice;
 mod baseline;
 mod error;
+mod exceptions;
 mod flags;
 mod project_file;
 pub mod report;
