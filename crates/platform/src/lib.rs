@@ -20,7 +20,7 @@ use linux as system;
 use macos as system;
 pub use system::{
     description, file_system, is_hangup_ignored, is_on_writable_device, listeners, machine_memory,
-    socket_address, with_short_path,
+    peers, process_ids, socket_address, with_short_path,
 };
 
 /// A process of this machine.

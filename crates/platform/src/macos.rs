@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use listeners::{Protocol, SocketState};
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{Resource, getpgid, getrlimit};
 use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 
 use crate::{Limits, Listener, Memory, Process};
@@ -59,6 +59,22 @@ impl Process {
             |process| process.environ().to_vec(),
         )
         .unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn executable(&self) -> Option<PathBuf> {
+        let path = query_process(
+            self.id,
+            no_facts().with_exe(UpdateKind::Always),
+            |process| process.exe().map(Path::to_owned),
+        )??;
+        path.canonicalize().ok()
+    }
+
+    #[must_use]
+    pub fn group(&self) -> Option<u32> {
+        let id = rustix::process::Pid::from_raw(self.id.try_into().ok()?)?;
+        getpgid(Some(id)).ok()?.as_raw_pid().try_into().ok()
     }
 
     #[must_use]
@@ -129,6 +145,22 @@ pub fn listeners() -> Vec<Listener> {
             process: Process::of(listener.process.pid),
         })
         .collect()
+}
+
+/// Always empty: `listeners` does not tell the remote address of a connection.
+#[must_use]
+pub fn peers(_processes: &[Process]) -> Vec<std::net::SocketAddr> {
+    Vec::new()
+}
+
+/// The ids of this machine's processes.
+#[must_use]
+pub fn process_ids() -> Vec<u32> {
+    let Ok(mut system) = System::new() else {
+        return Vec::new();
+    };
+    system.refresh_processes_specifics(ProcessesToUpdate::All, false, no_facts());
+    system.processes().keys().map(|id| id.as_u32()).collect()
 }
 
 /// The version of the system, the kernel and the memory of this machine, a line each.

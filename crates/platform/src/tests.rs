@@ -2,6 +2,7 @@
 
 use std::net::TcpListener;
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
@@ -39,6 +40,24 @@ fn own_process_has_used_time_memory_and_files() {
             .any(|pair| pair.as_encoded_bytes().starts_with(b"PATH="))
     );
     assert_eq!(Process::of(0x7fff_fff0), None);
+}
+
+#[test]
+fn processes_are_listed_and_have_a_group_and_an_executable() {
+    let mut child = Command::new("sleep")
+        .arg("60")
+        .process_group(0)
+        .spawn()
+        .expect("starts");
+    let is_listed = process_ids().contains(&child.id());
+    let group = Process::of(child.id()).and_then(|process| process.group());
+    child.kill().expect("ends");
+    child.wait().expect("has ended");
+
+    assert!(is_listed);
+    assert_eq!(group, Some(child.id()));
+    let own = std::env::current_exe().and_then(|path| path.canonicalize());
+    assert_eq!(Process::own().expect("runs").executable(), own.ok());
 }
 
 #[test]

@@ -9,8 +9,8 @@ use std::fs;
 use std::path::Path;
 
 pub use mounts::{file_system, is_on_writable_device};
-pub use process::is_hangup_ignored;
-pub use sockets::{listeners, socket_address, with_short_path};
+pub use process::{is_hangup_ignored, process_ids};
+pub use sockets::{listeners, peers, socket_address, with_short_path};
 
 /// The distribution, the kernel and the memory of this machine, a line each.
 #[must_use]

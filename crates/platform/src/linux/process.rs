@@ -36,6 +36,21 @@ impl Process {
         read_nul_terminated(&self.file("environ"))
     }
 
+    /// The file that it executes, with symbolic links resolved.
+    #[must_use]
+    pub fn executable(&self) -> Option<PathBuf> {
+        fs::read_link(self.file("exe")).ok()
+    }
+
+    /// The id of its process group.
+    #[must_use]
+    pub fn group(&self) -> Option<u32> {
+        // The name in parentheses may hold anything; the group is the third field after it.
+        let text = read(self.file("stat"));
+        let (_, fields) = text.rsplit_once(')')?;
+        fields.split_whitespace().nth(2)?.parse().ok()
+    }
+
     /// Its working directory.
     #[must_use]
     pub fn directory(&self) -> Option<PathBuf> {
@@ -98,6 +113,15 @@ impl Process {
             stack: bytes("VmStk:"),
         })
     }
+}
+
+/// The ids of this machine's processes.
+#[must_use]
+pub fn process_ids() -> Vec<u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect()
 }
 
 /// The path of a file in a process's directory in `/proc`.

@@ -1,4 +1,4 @@
-//! The TCP listeners of this machine, and the addresses of Unix sockets.
+//! The TCP listeners and connections of this machine, and the addresses of Unix sockets.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -10,8 +10,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net;
 use std::path::{Path, PathBuf};
 
+use super::{process_ids, read};
 use crate::{Listener, Process};
 
+const TCP_TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
+/// The columns of a socket's two addresses in those tables.
+const LOCAL_COLUMN: usize = 1;
+const REMOTE_COLUMN: usize = 2;
+/// The state of a connected socket in `/proc/net/tcp`.
+const STATE_ESTABLISHED: &str = "01";
 /// The state of a listening socket in `/proc/net/tcp`.
 const STATE_LISTEN: &str = "0A";
 
@@ -43,8 +50,7 @@ pub fn with_short_path<T>(
 /// The TCP listeners of this network namespace, with their processes as far as this user may see them.
 #[must_use]
 pub fn listeners() -> Vec<Listener> {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
-        .map(|path| fs::read_to_string(path).unwrap_or_default());
+    let tables = TCP_TABLES.map(read);
     let sockets: Vec<(SocketAddr, String)> = tables
         .iter()
         .flat_map(|table| table.lines())
@@ -69,15 +75,42 @@ pub fn listeners() -> Vec<Listener> {
         .collect()
 }
 
+/// The remote addresses of the TCP connections that these processes have open.
+#[must_use]
+pub fn peers(processes: &[Process]) -> Vec<SocketAddr> {
+    let links: Vec<String> = processes
+        .iter()
+        .flat_map(|process| open_links(process.id))
+        .collect();
+
+    let tables = TCP_TABLES.map(read);
+    tables
+        .iter()
+        .flat_map(|table| table.lines())
+        .filter_map(connection)
+        .filter(|(_, link)| links.contains(link))
+        .map(|(peer, _)| peer)
+        .collect()
+}
+
 /// Parses a line of `/proc/net/tcp`, if it is of a listening socket. Returns its address, and the target of the links to
 /// it in `/proc/PID/fd`.
 fn socket(line: &str) -> Option<(SocketAddr, String)> {
+    endpoint(line, STATE_LISTEN, LOCAL_COLUMN)
+}
+
+/// As [`socket`], for a connected socket and its remote address.
+fn connection(line: &str) -> Option<(SocketAddr, String)> {
+    endpoint(line, STATE_ESTABLISHED, REMOTE_COLUMN)
+}
+
+fn endpoint(line: &str, wanted_state: &str, column: usize) -> Option<(SocketAddr, String)> {
     let fields: Vec<&str> = line.split_whitespace().collect();
-    let local = fields.get(1)?;
+    let end = fields.get(column)?;
     let state = fields.get(3)?;
     let inode = fields.get(9)?;
 
-    let (ip, port) = local.split_once(':').filter(|_| *state == STATE_LISTEN)?;
+    let (ip, port) = end.split_once(':').filter(|_| *state == wanted_state)?;
     Some((
         SocketAddr::new(address(ip)?, u16::from_str_radix(port, 16).ok()?),
         format!("socket:[{inode}]"),
@@ -104,25 +137,10 @@ fn address(text: &str) -> Option<IpAddr> {
 
 /// Finds the processes that have these sockets open. Returns a pair for each socket and each of its processes.
 fn owners(links: &[&str]) -> Vec<(String, Process)> {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-
     let mut owners = Vec::new();
-    for id in ids {
-        let files = fs::read_dir(format!("/proc/{id}/fd"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let targets = files.filter_map(|file| {
-            fs::read_link(file.path())
-                .ok()?
-                .into_os_string()
-                .into_string()
-                .ok()
-        });
-        let owned: Vec<String> = targets
-            .filter(|link| links.contains(&link.as_str()))
-            .collect();
+    for id in process_ids() {
+        let mut owned = open_links(id);
+        owned.retain(|link| links.contains(&link.as_str()));
         if !owned.is_empty()
             && let Some(process) = Process::of(id)
         {
@@ -130,6 +148,18 @@ fn owners(links: &[&str]) -> Vec<(String, Process)> {
         }
     }
     owners
+}
+
+/// The targets of the links in `/proc/PID/fd`: the files and sockets that a process has open.
+fn open_links(id: u32) -> Vec<String> {
+    let files = fs::read_dir(format!("/proc/{id}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    files
+        .filter_map(|file| fs::read_link(file.path()).ok())
+        .filter_map(|target| target.into_os_string().into_string().ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -153,6 +183,16 @@ mod tests {
             address("00000000000000000000000000000000"),
             Some(Ipv6Addr::UNSPECIFIED.into())
         );
+    }
+
+    #[test]
+    fn peers_are_those_of_the_given_processes() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("binds");
+        let server = listener.local_addr().expect("has one");
+        let _client = std::net::TcpStream::connect(server).expect("connects");
+
+        assert!(peers(&[Process::own().expect("runs")]).contains(&server));
+        assert!(peers(&[]).is_empty());
     }
 
     #[test]
