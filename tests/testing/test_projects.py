@@ -138,6 +138,7 @@ def test_go_test_needs_no_edit_and_its_in_process_tests_are_named(project: Calla
     (tmp_path / "order_test.go").write_text(GO)
     ran = project("--seeds", 1, "--", "go", "test", "-vet=off", "./...")
     assert ran.returncode == 0 and "in-process test environment in 1 file, first order_test.go" in ran.stdout, ran.stdout + ran.stderr
+    assert ran.stdout.endswith("; not checked: the in-process tests in 1 file\n")
 
 
 @pytest.mark.parametrize(("runs", "code"), [("1|4", 0), ("[3-9]|1?", 1)])

@@ -11,6 +11,7 @@ use mainstay_runtime::Runtime;
 use tonic::Status;
 
 use crate::fault::Kind;
+use crate::journal::Note;
 use crate::server::Chaos;
 use crate::workflow_tasks::IDENTITY;
 
@@ -18,10 +19,17 @@ use crate::workflow_tasks::IDENTITY;
 pub(crate) const HELD_FROM: Duration = Duration::from_secs(3);
 /// Answers to tasks with a longer time-out are not dropped: it passes in real time.
 pub(crate) const DROPPED_UP_TO: Duration = Duration::from_secs(10);
+/// Of the failed attempts after this one, only the powers of two are noted. When time is skipped, there is no pause
+/// between them.
+const NOTED_ATTEMPTS_MAX: u32 = 16;
+const NOTED_MESSAGE_CHARS_MAX: usize = 400;
 
 /// An attempt that a worker has.
 pub(crate) struct Attempt {
     run_id: String,
+    activity_id: String,
+    /// Counted from 1.
+    number: u32,
     place: String,
     /// Whether the retry policy allows no further attempt.
     is_last: bool,
@@ -63,6 +71,8 @@ impl Attempt {
 
         Self {
             run_id,
+            activity_id: task.activity_id.clone(),
+            number: task.attempt.unsigned_abs(),
             place,
             is_last: maximum_attempts > 0 && task.attempt >= maximum_attempts,
             started,
@@ -184,6 +194,27 @@ impl<R: Runtime> Chaos<R> {
         }
 
         next.call("RespondActivityTaskCompleted", &request).await
+    }
+
+    /// The note about an attempt that a worker has failed, so that a test which never ends can be explained. `None` if
+    /// the attempt is unknown, or is not one of those that are noted.
+    pub(crate) fn failure_note(&self, request: RespondActivityTaskFailedRequest) -> Option<Note> {
+        let mut guard = self.state();
+        let state = &mut *guard;
+        let attempt = state.attempts.get(&request.task_token)?;
+        if attempt.number > NOTED_ATTEMPTS_MAX && !attempt.number.is_power_of_two() {
+            return None;
+        }
+
+        let (chain, _) = state.workflows.get(&attempt.run_id)?;
+        let message = request.failure.unwrap_or_default().message;
+        Some(Note::ActivityFailed {
+            workflow: chain.name.clone(),
+            run_id: attempt.run_id.clone(),
+            activity_id: attempt.activity_id.clone(),
+            attempt: attempt.number,
+            message: message.chars().take(NOTED_MESSAGE_CHARS_MAX).collect(),
+        })
     }
 }
 

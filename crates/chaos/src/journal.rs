@@ -34,6 +34,19 @@ pub enum Note {
         /// Whether the code did not fit the history.
         is_nondeterminism: bool,
     },
+    /// A worker failed an attempt of an activity by itself. A history shows that only when the activity has ended.
+    ActivityFailed {
+        /// The name of its workflow's chain.
+        workflow: String,
+        /// The run that has scheduled it.
+        run_id: String,
+        /// Its activity id.
+        activity_id: String,
+        /// The number of the attempt, from 1.
+        attempt: u32,
+        /// The beginning of the failure's message.
+        message: String,
+    },
 }
 
 /// Where in a history a fault struck.

@@ -151,6 +151,13 @@ impl<R: Runtime> Chaos<R> {
                 .complete_activity(call.request()?, &next)
                 .await
                 .map(encoded),
+            // A failure gets no faults, and only the journal wants to know of it.
+            "RespondActivityTaskFailed" if self.journal.is_some() => {
+                if let Some(note) = self.failure_note(call.request()?) {
+                    self.note(&note);
+                }
+                next.forward(call).await
+            }
             "StartWorkflowExecution" => self.start(call.request()?, &next).await.map(encoded),
             "SignalWithStartWorkflowExecution" => self
                 .signal_with_start(call.request()?, &next)

@@ -101,6 +101,11 @@ impl Child {
         }
     }
 
+    /// The id of its process group.
+    pub fn group(&self) -> u32 {
+        self.process.id()
+    }
+
     /// Waits until the process exits. Processes that it has started may still run.
     pub async fn ended(&mut self) -> ExitStatus {
         loop {

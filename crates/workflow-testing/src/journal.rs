@@ -113,6 +113,17 @@ pub struct Workflow {
     /// The message of a failed workflow task, and whether it reports non-determinism. It is the first one that does, or
     /// else the first of all.
     pub failure: Option<(String, bool)>,
+    /// The latest failed attempt of each activity that has had one, by run id and activity id.
+    pub failed_attempts: BTreeMap<(String, String), FailedAttempt>,
+}
+
+/// An attempt of an activity that its worker has failed.
+#[derive(Debug)]
+pub struct FailedAttempt {
+    /// Counted from 1.
+    pub number: u32,
+    /// The failure's message.
+    pub message: String,
 }
 
 impl Workflow {
@@ -122,6 +133,33 @@ impl Workflow {
             .iter()
             .flat_map(History::events)
             .filter_map(|event| event.attributes.as_ref())
+    }
+
+    /// The type and the latest failure of an activity that has failed and is still pending, if the last run has one.
+    pub(crate) fn retried_activity(&self) -> Option<(&str, &FailedAttempt)> {
+        let history = self.runs.last()?;
+
+        let mut pending = BTreeMap::new();
+        for event in history.events() {
+            let ended = match &event.attributes {
+                Some(Attributes::ActivityTaskScheduledEventAttributes(scheduled)) => {
+                    pending.insert(event.event_id, scheduled);
+                    continue;
+                }
+                Some(Attributes::ActivityTaskCompletedEventAttributes(a)) => a.scheduled_event_id,
+                Some(Attributes::ActivityTaskFailedEventAttributes(a)) => a.scheduled_event_id,
+                Some(Attributes::ActivityTaskTimedOutEventAttributes(a)) => a.scheduled_event_id,
+                Some(Attributes::ActivityTaskCanceledEventAttributes(a)) => a.scheduled_event_id,
+                _ => continue,
+            };
+            pending.remove(&ended);
+        }
+
+        pending.into_values().find_map(|scheduled| {
+            let key = (history.run_id().to_owned(), scheduled.activity_id.clone());
+            let attempt = self.failed_attempts.get(&key)?;
+            Some((scheduled.activity_type.as_ref()?.name.as_str(), attempt))
+        })
     }
 
     /// Records a failed workflow task, unless an earlier failure is at least as telling.
@@ -273,6 +311,18 @@ impl Observation {
                 } => {
                     let workflow = workflows.entry(name).or_default();
                     workflow.record_failure(message, is_nondeterminism);
+                }
+                Note::ActivityFailed {
+                    workflow: name,
+                    run_id,
+                    activity_id,
+                    attempt: number,
+                    message,
+                } => {
+                    let workflow = workflows.entry(name).or_default();
+                    workflow
+                        .failed_attempts
+                        .insert((run_id, activity_id), FailedAttempt { number, message });
                 }
             }
         }

@@ -98,18 +98,22 @@ async fn shrink_by_chunks(faults: &mut Vec<Fault>, trial: &mut impl Trial) -> Op
 /// Replaces `faults` by `fewer` if those still show the symptom, and returns whether it did.
 ///
 /// The timing of a worker's threads differs from run to run. So a set counts only if it fails at once and again within
-/// two more runs, which makes it likely that the user can reproduce the report.
+/// two more runs, which makes it likely that the user can reproduce the report. If the search ends before that is
+/// known, a set counts that has not passed yet.
 async fn adopt(faults: &mut Vec<Fault>, fewer: Vec<Fault>, trial: &mut impl Trial) -> Option<bool> {
     let is_smaller = !fewer.is_empty() && fewer.len() < faults.len();
-    let fails = is_smaller
-        && trial.shows(&fewer).await?
-        && (trial.shows(&fewer).await? || trial.shows(&fewer).await?);
-
-    if fails {
-        trial.shrunk(fewer.len());
-        *faults = fewer;
+    if !is_smaller || !trial.shows(&fewer).await? {
+        return Some(false);
     }
-    Some(fails)
+
+    let second = trial.shows(&fewer).await;
+    if second == Some(false) && !trial.shows(&fewer).await? {
+        return Some(false);
+    }
+
+    trial.shrunk(fewer.len());
+    *faults = fewer;
+    second.map(|_| true)
 }
 
 #[cfg(test)]
@@ -171,5 +175,10 @@ mod tests {
     #[test]
     fn a_search_that_is_ended_keeps_what_it_has() {
         assert_eq!(shrunk(&[77], None, 2).map(|faults| faults.len()), Some(100));
+        assert_eq!(
+            shrunk(&[77], None, 1).map(|faults| faults.len()),
+            Some(100),
+            "a set has failed once"
+        );
     }
 }

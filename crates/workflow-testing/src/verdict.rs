@@ -7,7 +7,7 @@ use mainstay_api::temporal::update::v1::outcome::Value;
 use mainstay_chaos::{Kind, Mask, family};
 
 use crate::difference::Expected;
-use crate::journal::{Observation, Workflow};
+use crate::journal::{FailedAttempt, Observation, Workflow};
 use crate::payloads::{is_plain, shown};
 
 /// The kinds of findings, the gravest first. Within a family of workflows the gravest one explains the others.
@@ -23,8 +23,18 @@ pub enum Symptom {
     Result,
     /// An update had another result.
     Update,
+    /// The tests did not end, and one of its activities keeps failing.
+    EndlessRetries,
     /// It is open and idle, although it closed without faults.
     LeftOpen,
+}
+
+impl Symptom {
+    /// Whether a healthy workflow can show it for a while, and so also when its tests are stopped early.
+    #[must_use]
+    pub fn may_be_transient(self) -> bool {
+        matches!(self, Self::EndlessRetries | Self::LeftOpen)
+    }
 }
 
 /// Something that is wrong with a workflow.
@@ -304,23 +314,42 @@ impl Baseline {
     /// What is wrong in a run: at most one finding for each family of workflows, the gravest first.
     #[must_use]
     pub fn findings(&self, run: &Observation) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        for (key, workflow) in &run.workflows {
-            if let Some((symptom, text)) = self.symptom(run, key, workflow) {
-                findings.push(Finding {
-                    symptom,
-                    workflow: key.clone(),
-                    text,
-                });
-            }
+        gravest_findings(run, |key, workflow| self.symptom(run, key, workflow))
+    }
+
+    /// As [`Self::findings`], for tests that were stopped because they did not end. An activity that keeps failing may
+    /// be the reason.
+    #[must_use]
+    pub fn findings_of_stopped(&self, run: &Observation) -> Vec<Finding> {
+        gravest_findings(run, |key, workflow| {
+            self.symptom(run, key, workflow)
+                .or_else(|| self.endless_retries(key, workflow))
+        })
+    }
+
+    /// Describes the activity that an open workflow still retries. Tests do not wait for a workflow that they also leave
+    /// open without faults, so such a one does not count.
+    fn endless_retries(
+        &self,
+        key: &(String, usize),
+        workflow: &Workflow,
+    ) -> Option<(Symptom, String)> {
+        let is_open = Outcome::of(workflow, &self.mask).status.is_none();
+        let is_open_without_faults = self
+            .workflows
+            .get(key)
+            .is_some_and(|calm| calm.status.is_none());
+        if !is_open || is_open_without_faults {
+            return None;
         }
 
-        // A child has the longer name, and its result explains its parent's.
-        findings
-            .sort_by_key(|finding| (finding.symptom, std::cmp::Reverse(finding.workflow.0.len())));
-        let mut families = BTreeSet::new();
-        findings.retain(|finding| families.insert(family(&finding.workflow.0).to_owned()));
-        findings
+        let (activity_type, FailedAttempt { number, message }) = workflow.retried_activity()?;
+        Some((
+            Symptom::EndlessRetries,
+            format!(
+                "did not end: activity {activity_type} is still retried; attempt {number} failed with: {message}"
+            ),
+        ))
     }
 
     /// The gravest symptom of one workflow in `run`, a run of the tests with faults, with its description: a failed
@@ -358,11 +387,36 @@ impl Baseline {
     }
 }
 
+/// Applies `symptom_of` to each workflow of a run, and keeps the gravest finding of each family, the gravest first.
+fn gravest_findings(
+    run: &Observation,
+    symptom_of: impl Fn(&(String, usize), &Workflow) -> Option<(Symptom, String)>,
+) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (key, workflow) in &run.workflows {
+        if let Some((symptom, text)) = symptom_of(key, workflow) {
+            findings.push(Finding {
+                symptom,
+                workflow: key.clone(),
+                text,
+            });
+        }
+    }
+
+    // A child has the longer name, and its result explains its parent's.
+    findings.sort_by_key(|finding| (finding.symptom, std::cmp::Reverse(finding.workflow.0.len())));
+    let mut families = BTreeSet::new();
+    findings.retain(|finding| families.insert(family(&finding.workflow.0).to_owned()));
+    findings
+}
+
 #[cfg(test)]
 mod tests {
+    use mainstay_api::temporal::common::v1::ActivityType;
     use mainstay_api::temporal::failure::v1::Failure;
     use mainstay_api::temporal::history::v1::{
-        HistoryEvent, WorkflowExecutionFailedEventAttributes,
+        ActivityTaskCompletedEventAttributes, ActivityTaskScheduledEventAttributes, HistoryEvent,
+        WorkflowExecutionFailedEventAttributes,
     };
     use mainstay_histories::History;
     use prost::Message;
@@ -451,6 +505,43 @@ mod tests {
             (0, vec![])
         );
         assert_eq!(symptoms(&baseline, &run(&[completed()])), [Symptom::Status]);
+    }
+
+    #[test]
+    fn a_failing_activity_explains_a_stopped_run_only_while_it_is_pending() {
+        let scheduled =
+            A::ActivityTaskScheduledEventAttributes(ActivityTaskScheduledEventAttributes {
+                activity_type: Some(ActivityType { name: "pay".into() }),
+                ..Default::default()
+            });
+        let ended = A::ActivityTaskCompletedEventAttributes(ActivityTaskCompletedEventAttributes {
+            scheduled_event_id: 2,
+            ..Default::default()
+        });
+        let with_failure = |events: &[A]| {
+            let mut run = run(events);
+            for workflow in run.workflows.values_mut() {
+                let attempt = FailedAttempt {
+                    number: 3,
+                    message: "declined".into(),
+                };
+                workflow.failed_attempts.insert(Default::default(), attempt);
+            }
+            run
+        };
+        let baseline = Baseline::default();
+
+        let recovered = with_failure(&[scheduled.clone(), ended]);
+        assert_eq!(baseline.findings_of_stopped(&recovered), []);
+        let closed = with_failure(&[scheduled.clone(), completed()]);
+        assert_eq!(baseline.findings_of_stopped(&closed), []);
+
+        let retrying = with_failure(&[scheduled]);
+        assert_eq!(baseline.findings(&retrying), []);
+        assert_eq!(
+            baseline.findings_of_stopped(&retrying)[0].text,
+            "did not end: activity pay is still retried; attempt 3 failed with: declined"
+        );
     }
 
     #[test]

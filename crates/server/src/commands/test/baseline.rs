@@ -23,7 +23,12 @@ const BASELINE_TIMEOUT: Duration = Duration::from_mins(30);
 const SLOWDOWN_MAX: u32 = 10;
 const SLACK: Duration = Duration::from_secs(30);
 /// Extra time under faults. They hold calls, and SDKs back off after them, however fast the tests are otherwise.
-const DELAY_PER_WORKFLOW: Duration = Duration::from_secs(2);
+pub(super) const DELAY_PER_WORKFLOW: Duration = Duration::from_secs(2);
+
+/// A run is repeated at most so often for downloaded servers. It is stopped at the first, so each takes a run.
+const DOWNLOADS_MAX: usize = 5;
+const DOWNLOADED: &str =
+    "an SDK downloaded Temporal's server; the run was repeated with this one in its place";
 
 impl Runner {
     /// Runs the tests twice, and derives the baseline, the profile and the timeout for runs with faults. Returns whether
@@ -93,17 +98,19 @@ impl Runner {
         let run = self.run_once_without_faults(BASELINE_TIMEOUT).await?;
         // If workflow tasks have failed, the tests run again with that allowed. That run counts instead if it passes.
         let run = self.with_failing_tasks_allowed(&run).await?.unwrap_or(run);
-        let findings = self.baseline.findings(&run.seen);
 
-        // The command has no exit status if it did not end in time.
-        if run.status.is_none() {
+        if run.was_stopped() {
+            let cause = run
+                .endless_retries(&self.baseline)
+                .map(|cause| format!("; {cause}"));
             return Err(TestError::BaselineTimedOut {
                 seconds: run.took.as_secs(),
                 workflows: run.seen.workflows.len(),
-                tail: run.tail,
+                details: cause.unwrap_or_default() + &run.tail,
             });
         }
 
+        let findings = run.findings(&self.baseline);
         if run.failure().is_some() || !findings.is_empty() {
             let hint = if findings.is_empty() {
                 &run.tail
@@ -121,31 +128,46 @@ impl Runner {
         Ok(Some(run))
     }
 
-    /// Runs the tests without faults, and repeats that once if they used a downloaded server or crashed.
+    /// Runs the tests without faults, and repeats that once if they crashed.
     async fn run_once_without_faults(&mut self, timeout: Duration) -> Result<Run, TestError> {
         let timeout = self
             .suite
             .flags
             .timeout
             .map_or(timeout, Duration::from_secs);
-        let run = Run::of(&self.suite, Faults::List(BTreeSet::new()), timeout).await?;
 
-        // An SDK that has not found this binary in its cache has downloaded Temporal's server, and tested against that.
-        let has_replaced_download = self
-            .suite
-            .cache
-            .replace_downloads()
-            .map_err(TestError::ReplaceDownload)?;
-        if has_replaced_download {
-            self.warnings
-                .push("an SDK downloaded Temporal's server; the run was repeated with this one in its place".into());
-        } else if run.has_crashed() {
-            self.warn_of_crash(NAME, &run);
-        } else {
+        let run = self.run_replacing_downloads(timeout).await?;
+        if !run.has_crashed() {
             return Ok(run);
         }
 
-        Run::of(&self.suite, Faults::List(BTreeSet::new()), timeout).await
+        self.warn_of_crash(NAME, &run);
+        self.run_replacing_downloads(timeout).await
+    }
+
+    /// Runs the tests without faults. An SDK that does not find this binary in its cache downloads Temporal's server.
+    /// Then that is replaced, and the tests run again.
+    async fn run_replacing_downloads(&mut self, timeout: Duration) -> Result<Run, TestError> {
+        let no_faults = || Faults::List(BTreeSet::new());
+
+        for _ in 0..DOWNLOADS_MAX {
+            // If the download was started, this is an error, which the next run does not have.
+            let outcome = Run::of(&self.suite, no_faults(), timeout).await;
+            let has_replaced = self
+                .suite
+                .cache
+                .replace_downloads()
+                .map_err(TestError::ReplaceDownload)?;
+            if !has_replaced {
+                return outcome;
+            }
+
+            if !self.warnings.iter().any(|warning| warning == DOWNLOADED) {
+                self.warnings.push(DOWNLOADED.into());
+            }
+        }
+
+        Run::of(&self.suite, no_faults(), timeout).await
     }
 
     /// Finds out whether the workflow tasks that failed in `run` do so on purpose.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use mainstay_base::text::NotUtf8;
 
 use super::flags::FAULTS_FILE_MAX;
+use super::other_servers::OtherServer;
 use crate::child::SpawnError;
 use crate::commands::supervised::{NoVerdict, counted};
 use crate::serve::ServeError;
@@ -42,22 +43,25 @@ pub enum TestError {
     #[error("--junit {path}: {source}")]
     WriteJunit { path: PathBuf, source: io::Error },
 
-    /// A run without faults was stopped after `seconds`. `tail` is the end of its output.
+    /// A run without faults was stopped after `seconds`. `details` has the cause, if it is known, and the end of its
+    /// output.
     #[error(
-        "without faults, the command did not end within {seconds} s, and started {}{tail}",
+        "without faults, the command did not end within {seconds} s, and started {}{details}",
         counted(*.workflows, "workflow")
     )]
     BaselineTimedOut {
         seconds: u64,
         workflows: usize,
-        tail: String,
+        details: String,
     },
     #[error(
         "the command passed, but no workflow reached a server of this run. Its tests must connect to \
          TEMPORAL_ADDRESS, or start their server through the SDK, without a path or directory of their own; the in-process \
-         test environments of Go and Java never do"
+         test environments of Go and Java never do. A build tool must not take their results from its cache"
     )]
     NoWorkflow,
+    #[error(transparent)]
+    OtherServer(#[from] OtherServer),
 }
 
 impl NoVerdict for TestError {

@@ -5,6 +5,7 @@ mod baseline;
 mod error;
 mod exceptions;
 mod flags;
+mod other_servers;
 mod project_file;
 pub mod report;
 mod run;
@@ -13,6 +14,7 @@ mod search;
 mod sources;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -25,10 +27,11 @@ use super::supervised::{self, counted};
 use crate::output::{printable, say};
 use error::TestError;
 pub use flags::TestFlags;
-use report::{Repeats, Report};
+use other_servers::RunningServers;
+use report::Report;
 use run::{Run, Suite};
 use sdk_cache::SdkCache;
-use search::{Search, TRIES_BEFORE_SHRINKING};
+use search::Search;
 use sources::Sources;
 
 /// Extra time for a run in which workers' answers are dropped, since each of those costs a timeout.
@@ -42,8 +45,19 @@ pub fn run(flags: &TestFlags) -> ExitCode {
     supervised::run(test(flags))
 }
 
-/// Runs the tests, prints the warnings, and writes the JUnit file. Returns whether all runs have passed.
+/// Runs the tests, and prints the verdict as the last line of stdout. Returns whether all runs have passed.
 async fn test(flags: &TestFlags) -> Result<bool, TestError> {
+    let verdict = run_and_record(flags).await;
+    match &verdict {
+        Ok(verdict) => say(format_args!("verdict: {}", printable(&verdict.text))),
+        // The error follows on stderr.
+        Err(_) => say("verdict: none"),
+    }
+    verdict.map(|verdict| verdict.has_passed)
+}
+
+/// Runs the tests, prints the warnings, and writes the JUnit file.
+async fn run_and_record(flags: &TestFlags) -> Result<Verdict, TestError> {
     // An unwritable file is noticed before the tests run, and the results of an earlier command do not stay.
     write_junit(flags, &[])?;
 
@@ -63,7 +77,7 @@ async fn test(flags: &TestFlags) -> Result<bool, TestError> {
     }
 
     write_junit(flags, &runner.cases)?;
-    verdict
+    verdict.map(|has_passed| runner.verdict(has_passed))
 }
 
 fn write_junit(flags: &TestFlags, cases: &[Case]) -> Result<(), TestError> {
@@ -76,6 +90,12 @@ fn write_junit(flags: &TestFlags, cases: &[Case]) -> Result<(), TestError> {
             source,
         }
     })
+}
+
+/// The result of all runs.
+struct Verdict {
+    has_passed: bool,
+    text: String,
 }
 
 /// Runs the test command again and again, and collects the results.
@@ -91,7 +111,9 @@ struct Runner {
     reported: BTreeSet<String>,
     /// The results for the JUnit file.
     cases: Vec<Case>,
-    /// These are printed last, where the user sees them.
+    /// The directory of the latest report.
+    last_report: Option<PathBuf>,
+    /// These are printed just before the verdict, where the user sees them.
     warnings: Vec<String>,
 }
 
@@ -119,6 +141,7 @@ impl Runner {
                 flags,
                 cache,
                 profile: Profile::default(),
+                running_servers: RunningServers::find(),
             },
             sources,
             baseline_run: None,
@@ -126,8 +149,27 @@ impl Runner {
             timeout: Duration::ZERO,
             reported: BTreeSet::new(),
             cases: Vec::new(),
+            last_report: None,
             warnings,
         })
+    }
+
+    /// Sums up all runs. A pass says what it does not cover.
+    fn verdict(&self, has_passed: bool) -> Verdict {
+        let mut text = String::from(if has_passed { "passed" } else { "failed" });
+
+        if let Some(directory) = &self.last_report {
+            text += &format!("; see {}", directory.display());
+        }
+        if has_passed && !self.warnings.is_empty() {
+            text += &format!(", with {}", counted(self.warnings.len(), "warning"));
+        }
+        if has_passed && !self.sources.in_process.is_empty() {
+            let files = counted(self.sources.in_process.len(), "file");
+            text += &format!("; not checked: the in-process tests in {files}");
+        }
+
+        Verdict { has_passed, text }
     }
 
     /// Runs the tests without faults, and then with the seeds or the listed faults. Returns whether all have passed.
@@ -244,7 +286,7 @@ impl Runner {
     ///
     /// The run is repeated first if it has failed for a reason that says nothing about the user's code.
     async fn judge(&mut self, name: &str, faults: Faults, mut run: Run) -> Result<bool, TestError> {
-        if run.has_crashed() && self.baseline.findings(&run.seen).is_empty() {
+        if run.has_crashed() && run.findings(&self.baseline).is_empty() {
             self.warn_of_crash(name, &run);
             run = Run::of(&self.suite, faults.clone(), self.timeout).await?;
         }
@@ -253,7 +295,11 @@ impl Runner {
             run = Run::of(&self.suite, faults.clone(), self.timeout).await?;
         }
 
-        let findings = self.baseline.findings(&run.seen);
+        if run.failure().is_none() && run.seen.workflows.is_empty() {
+            return Err(TestError::NoWorkflow);
+        }
+
+        let findings = run.findings(&self.baseline);
         let faults = counted(run.seen.faults.len(), "fault");
         let failure = if findings.is_empty() {
             run.failure()
@@ -370,32 +416,19 @@ impl Runner {
         finding: Option<&Finding>,
     ) -> Result<bool, TestError> {
         let began = Instant::now();
-        let mut search = Search::new(self, run, finding);
-        let mut faults = run.seen.faults.clone();
-        let mut repeats = Repeats::default();
-
-        // The faults of a file are reported as they are.
-        let may_shrink = self.suite.flags.faults.is_none();
-        let is_flaky = may_shrink && !search.shows_again(&faults).await?;
-        if is_flaky {
-            repeats.tried = TRIES_BEFORE_SHRINKING;
-        } else if may_shrink && !faults.is_empty() {
-            (faults, repeats) = search.most_reliable(faults).await?;
-        }
+        let reached = Search::new(self, run, finding).run().await?;
+        let is_flaky = reached.summary.is_flaky;
 
         // The report shows the run with the shrunk faults, if there is one.
-        let is_cut_short = search.is_cut_short && faults.len() > 1;
-        let last = search.last.take();
-        let (run, finding) = last
+        let (run, finding) = reached
+            .last
             .as_ref()
             .map_or((run, finding), |(run, finding)| (run, finding.as_ref()));
         let report = Report {
             run,
             finding,
-            faults: &faults,
-            repeats,
-            is_flaky,
-            is_cut_short,
+            faults: &reached.faults,
+            search: reached.summary,
         };
         self.add_report(name, &report, began.elapsed())?;
         Ok(!is_flaky)
@@ -422,6 +455,7 @@ impl Runner {
 
         let text = report.write(&self.suite.flags, self.baseline_run.as_ref(), &directory)?;
         say(format_args!("\n{text}"));
+        self.last_report = Some(directory);
 
         let headline = report.headline();
         self.cases.push(Case {

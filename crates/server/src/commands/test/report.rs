@@ -17,7 +17,7 @@ use super::error::TestError;
 use super::flags::TestFlags;
 use super::run::Run;
 use crate::child::quoted;
-use crate::commands::supervised::first_line;
+use crate::commands::supervised::{counted, first_line};
 use crate::output::{printable, printable_json};
 
 /// A report prints at most this many faults. The file of faults has them all.
@@ -50,6 +50,22 @@ pub struct Repeats {
     pub tried: u16,
 }
 
+/// How the search for the fewest faults has gone.
+#[derive(Default)]
+pub struct SearchSummary {
+    pub repeats: Repeats,
+    /// Whether the seed's faults passed when they were tried again.
+    pub is_flaky: bool,
+    /// Whether its time ran out while fewer faults might have done.
+    pub is_cut_short: bool,
+    /// The number of faults with which it began.
+    pub faults_at_first: usize,
+    /// The number of trials that did not end, and did not show the failure.
+    pub endless_trials: usize,
+    /// Why a trial did not end, if that is known.
+    pub endless_cause: Option<String>,
+}
+
 /// A line of a report: its label and its text.
 type Line = (&'static str, String);
 
@@ -59,11 +75,7 @@ pub struct Report<'a> {
     /// None if only the command has failed.
     pub finding: Option<&'a Finding>,
     pub faults: &'a [Fault],
-    pub repeats: Repeats,
-    /// Whether the seed's faults passed when they were tried again.
-    pub is_flaky: bool,
-    /// Whether the time for shrinking ran out.
-    pub is_cut_short: bool,
+    pub search: SearchSummary,
 }
 
 impl<'a> Report<'a> {
@@ -73,9 +85,7 @@ impl<'a> Report<'a> {
             run,
             finding,
             faults: &[],
-            repeats: Repeats::default(),
-            is_flaky: false,
-            is_cut_short: false,
+            search: SearchSummary::default(),
         }
     }
 
@@ -89,7 +99,7 @@ impl<'a> Report<'a> {
         let workflow = self
             .workflow()
             .map(|(_, workflow)| format!("{} {}: ", workflow.workflow_type, workflow.workflow_id));
-        let flaky = if self.is_flaky {
+        let flaky = if self.search.is_flaky {
             "did not repeat: "
         } else {
             ""
@@ -106,7 +116,11 @@ impl<'a> Report<'a> {
             return workflows.get_key_value(&finding.workflow);
         }
 
-        let name = &self.faults.first().filter(|_| !self.is_flaky)?.workflow;
+        let name = &self
+            .faults
+            .first()
+            .filter(|_| !self.search.is_flaky)?
+            .workflow;
         workflows
             .get_key_value(&(name.clone(), 0))
             .filter(|_| self.faults.iter().all(|fault| fault.workflow == *name))
@@ -123,7 +137,7 @@ impl<'a> Report<'a> {
             ));
         }
 
-        if self.is_flaky {
+        if self.search.is_flaky {
             let cause = "the same faults passed when they were tried again: it depends on timing, or the tests are flaky";
             lines.push(("cause", cause.into()));
             return lines;
@@ -145,13 +159,15 @@ impl<'a> Report<'a> {
             lines.push(("", format!("and {} more", faults.len() - FAULTS_SHOWN)));
         }
 
-        if self.is_cut_short {
+        if self.search.is_cut_short {
             let remedy = "run only the failing test, or raise --shrink-for";
             lines.push((
                 "search",
                 format!(
-                    "cut short after {} s, so fewer faults may do: {remedy}",
-                    flags.shrink_for
+                    "cut short after {} s at {} of {} faults, so fewer may do: {remedy}",
+                    flags.shrink_for,
+                    faults.len(),
+                    self.search.faults_at_first
                 ),
             ));
         } else if let Some(struck) = faults
@@ -164,6 +180,14 @@ impl<'a> Report<'a> {
                 .filter(|(fault, _)| self.faults.contains(fault))
                 .collect();
             lines.extend(advice::lines(&struck.workflow_type, &needed));
+        }
+
+        if self.search.endless_trials > 0 {
+            let trials = counted(self.search.endless_trials, "trial");
+            lines.push(("stopped", format!("{trials} did not end in time")));
+            if let Some(cause) = &self.search.endless_cause {
+                lines.push(("", cause.clone()));
+            }
         }
         lines
     }
@@ -254,7 +278,7 @@ impl<'a> Report<'a> {
         fs::write(&file, text)?;
 
         let mut command = flags.repeat_line(&file);
-        let Repeats { failed, tried } = self.repeats;
+        let Repeats { failed, tried } = self.search.repeats;
         if tried > 0 {
             command += &format!("    # failed {failed} of {tried} times");
         }

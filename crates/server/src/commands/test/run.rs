@@ -10,9 +10,11 @@ use std::time::{Duration, Instant};
 use mainstay_chaos::{Faults, Mask, Profile};
 use mainstay_workflow_testing::failed_test::FailedTest;
 use mainstay_workflow_testing::journal::{self, Observation};
+use mainstay_workflow_testing::verdict::{Baseline, Finding, Symptom};
 
 use super::error::TestError;
 use super::flags::TestFlags;
+use super::other_servers::{RunningServers, Watch};
 use super::sdk_cache::SdkCache;
 use crate::child::{self, Child};
 use crate::commands::supervised::first_line;
@@ -23,12 +25,17 @@ use crate::serve::test_server::{RUN_VARIABLE, TestServer, chaos};
 const SEARCHED_BYTES: u64 = 8 << 20;
 /// SIGABRT and SIGSEGV.
 const CRASH_SIGNALS: [i32; 2] = [6, 11];
+/// How often a run without faults is checked for other servers. An SDK takes longer than this to start one.
+const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+/// The same for runs with faults. They repeat tests that were checked, and many may run at once.
+const WATCH_INTERVAL_WITH_FAULTS: Duration = Duration::from_secs(1);
 
 /// What all runs share.
 pub struct Suite {
     pub flags: TestFlags,
     pub cache: SdkCache,
     pub profile: Profile,
+    pub running_servers: RunningServers,
 }
 
 /// A finished run of the test command. Its directory is removed when this is dropped.
@@ -56,12 +63,14 @@ impl Drop for ScratchDirectory {
 }
 
 impl Run {
-    /// Runs the test command once against a new server that injects `faults`.
+    /// Runs the test command once against a new server that injects `faults`. It is stopped, with an error, as
+    /// soon as it uses another server.
     pub async fn of(
         Suite {
             flags,
             cache,
             profile,
+            running_servers,
         }: &Suite,
         faults: Faults,
         timeout: Duration,
@@ -70,6 +79,10 @@ impl Run {
         let unusable = |source| TestError::ReportDirectory {
             path: flags.report_dir.clone(),
             source,
+        };
+        let watch_interval = match &faults {
+            Faults::List(listed) if listed.is_empty() => WATCH_INTERVAL,
+            _ => WATCH_INTERVAL_WITH_FAULTS,
         };
 
         // The directory has the plan of faults, and the journal in which servers record what they see. Servers that the
@@ -98,11 +111,25 @@ impl Run {
         )
         .await?;
 
+        let watch = Watch::new(running_servers, &directory.0);
         let began = Instant::now();
         let mut command = child::command(&flags.command, server.address);
         cache.apply(&mut command);
         let mut child = Child::spawn(command.env(RUN_VARIABLE, &directory.0), output)?;
-        let status = tokio::time::timeout(timeout, child.ended()).await.ok();
+
+        let other_server = watch.other_server(child.group(), watch_interval);
+        let ending = tokio::select! {
+            status = tokio::time::timeout(timeout, child.ended()) => Ok(status.ok()),
+            other_server = other_server => Err(other_server),
+        };
+        let status = match ending {
+            Ok(status) => status,
+            Err(other_server) => {
+                drop(child);
+                server.stop().await;
+                return Err(other_server.into());
+            }
+        };
 
         let took = began.elapsed();
         let tail = child.tail();
@@ -133,6 +160,34 @@ impl Run {
             path: self.directory.0.clone(),
             source,
         })
+    }
+
+    /// Whether the command was stopped at its timeout.
+    pub fn was_stopped(&self) -> bool {
+        self.status.is_none()
+    }
+
+    /// What is wrong with its workflows, the gravest first.
+    pub fn findings(&self, baseline: &Baseline) -> Vec<Finding> {
+        if self.was_stopped() {
+            baseline.findings_of_stopped(&self.seen)
+        } else {
+            baseline.findings(&self.seen)
+        }
+    }
+
+    /// Names a workflow whose activity keeps failing, if the command was stopped and there is one.
+    pub fn endless_retries(&self, baseline: &Baseline) -> Option<String> {
+        let finding = self
+            .findings(baseline)
+            .into_iter()
+            .find(|finding| finding.symptom == Symptom::EndlessRetries)?;
+        let workflow = self.seen.workflows.get(&finding.workflow)?;
+
+        Some(first_line(&format!(
+            "{} {} {}",
+            workflow.workflow_type, workflow.workflow_id, finding.text
+        )))
     }
 
     /// Whether the command crashed without a failed test, as Python does now and then when its SDK's threads outlive it.

@@ -10,10 +10,18 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const BYTES_MAX: u64 = 128 << 20;
 const VERSIONS_MAX: usize = 200;
 
-const EXTENSIONS: [&str; 9] = ["py", "ts", "mts", "js", "mjs", "cjs", "go", "java", "kt"];
+const EXTENSIONS: [&str; 12] = [
+    "py", "ts", "mts", "js", "mjs", "cjs", "go", "java", "kt", "rb", "cs", "rs",
+];
 const DEPENDENCY_DIRECTORIES: [&str; 4] = ["node_modules", "site-packages", "vendor", "target"];
 /// The SDKs' options that choose a version of the server.
-const DOWNLOAD_OPTIONS: [&str; 3] = ["download_version", "cached-download", "CachedDownload"];
+const DOWNLOAD_OPTIONS: [&str; 5] = [
+    "download_version",
+    "cached-download",
+    "CachedDownload",
+    "DownloadVersion",
+    "EphemeralExeVersion",
+];
 /// The calls with which Go's and Java's tests run workflows without a server.
 const IN_PROCESS_CALLS: [&str; 4] = [
     "NewTestWorkflowEnvironment(",
@@ -104,8 +112,8 @@ impl Sources {
                 .extend(versions.take(VERSIONS_MAX - self.versions.len()));
         }
 
-        // Java's environment uses a server after `useExternalService(` or `setUseExternalService(`.
-        let uses_server = text.contains("seExternalService(");
+        // Java's environment uses a server after `useExternalService(`, `setUseExternalService(` or `useDevServer(`.
+        let uses_server = text.contains("seExternalService(") || text.contains("useDevServer(");
         if IN_PROCESS_CALLS.iter().any(|call| text.contains(call)) && !uses_server {
             self.in_process
                 .insert(file.strip_prefix(".").unwrap_or(file).into());

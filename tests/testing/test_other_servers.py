@@ -1,0 +1,115 @@
+"""Tests that use a server without faults never pass, and each SDK finds Mainstay where it looks for its server."""
+
+import platform
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+from programs import JAVA, TESTS, java_libraries, mainstay, start_workflow
+from support import Server, binary, free_port
+from support.long_suite import long
+
+linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows the connections of a process")
+
+JAVA_PLATFORM = f"{sys.platform}_{'amd64' if platform.machine() == 'x86_64' else 'arm64'}"
+JAVA_TEST = """
+import io.temporal.client.WorkflowOptions;
+import io.temporal.testing.*;
+
+public class Local {
+  public static void main(String[] arguments) {
+    var server = TemporalDevServerOptions.newBuilder().setDownloadEnabled(false).build();
+    try (var environment = TestWorkflowEnvironment.startLocal(server)) {
+      var options = WorkflowOptions.newBuilder().setTaskQueue("q").setWorkflowId("w").build();
+      environment.getWorkflowClient().newUntypedWorkflowStub("Order", options).start();
+    }
+    System.exit(0);
+  }
+}
+"""
+
+
+def refusal(directory: Path, script: str) -> str:
+    """Runs one test that reaches the right server and then the script, and returns why there is no verdict."""
+    ran = mainstay("test", "--seeds", 1, "--", "bash", "-c", f"{start_workflow()}; {script}", cwd=directory)
+    assert ran.returncode == 2 and ran.stdout.endswith("verdict: none\n"), ran.stdout + ran.stderr
+    return ran.stderr
+
+
+def pretend_server(directory: Path, command: str) -> None:
+    """Makes the command a process that only waits: a shell under the server's name, whose first argument is its script."""
+    program, script, *_ = command.split()
+    shutil.copy("/bin/sh", directory / program)
+    (directory / script).write_text("sleep 5; exit\n")
+
+
+@pytest.mark.parametrize("command", ["temporal server start-dev", "temporal-test-server 7299"])
+def test_a_server_from_a_path_of_the_tests(tmp_path: Path, command: str) -> None:
+    pretend_server(tmp_path, command)
+    assert f"the tests started another server, ./{command}" in refusal(tmp_path, f"./{command}")
+
+
+@long
+def test_a_server_that_starts_only_under_faults(tmp_path: Path) -> None:
+    pretend_server(tmp_path, "temporal server start-dev")
+    script = "echo >> runs; test $(wc -l < runs) -lt 3 || ./temporal server start-dev"
+    assert "the tests started another server" in refusal(tmp_path, script)
+
+
+def test_a_mainstay_that_is_not_told_of_the_run(tmp_path: Path) -> None:
+    script = f"env -u MAINSTAY_TEST_RUN {binary()} {free_port()} & sleep 5"
+    assert "without the variable MAINSTAY_TEST_RUN" in refusal(tmp_path, script)
+
+
+@linux
+def test_a_server_that_was_running_before(tmp_path: Path, source: Server) -> None:
+    script = f"exec 3<>/dev/tcp/127.0.0.1/{source.port}; sleep 5"
+    assert f"the tests connected to another server, at {source.address}" in refusal(tmp_path, script)
+
+
+def test_a_seed_whose_tests_come_from_a_cache(tmp_path: Path) -> None:
+    script = f"echo >> runs; test $(wc -l < runs) -gt 2 || {start_workflow()}"
+    ran = mainstay("test", "--seeds", 1, "--", "sh", "-c", script, cwd=tmp_path)
+    assert ran.returncode == 2 and "no workflow reached" in ran.stderr, ran.stdout + ran.stderr
+
+
+@long
+def test_a_link_to_mainstay_is_no_other_server(tmp_path: Path) -> None:
+    (tmp_path / "temporal-test-server").symlink_to(binary())
+    script = f"./temporal-test-server {free_port()} & {start_workflow()}; sleep 1"
+    ran = mainstay("test", "--seeds", 1, "--", "sh", "-c", script, cwd=tmp_path)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+def test_each_sdk_finds_mainstay_in_its_cache(tmp_path: Path) -> None:
+    (tmp_path / "OrderTest.java").write_text('builder.setDownloadVersion("v1.7.2")')
+    (tmp_path / "OrderTest.cs").write_text('new() { DownloadVersion = "v1.7.3" }')
+    (tmp_path / "order_test.rb").write_text("start_local(dev_server_download_version: 'v1.7.4')")
+    defaults = [f"{server}-sdk-{sdk}" for server in ("temporal", "temporal-test-server") for sdk in ("ruby-1.6.0", "dotnet-1.18.0.0", "rust-0.1.0")]
+    of_java = [f"temporal-dev-server/{version}/{JAVA_PLATFORM}/temporal" for version in ("default-sdk-java-1.38.0", "v1.7.2")]
+    names = [*defaults, *of_java, "temporal-v1.7.3", "temporal-v1.7.4"]
+
+    script = 'for name; do "$TMPDIR/$name" --version; done > found; echo "$JAVA_TOOL_OPTIONS" "$TMPDIR" > java'
+    mainstay("test", "--", "sh", "-c", script, "sh", *names, cwd=tmp_path, JAVA_TOOL_OPTIONS="-Xss1m")
+
+    assert (tmp_path / "found").read_text().count("mainstay") == len(names)
+    own, added, directory = (tmp_path / "java").read_text().split()
+    assert (own, added) == ("-Xss1m", f'-Djava.io.tmpdir="{directory}"')
+
+
+def test_a_server_that_java_has_downloaded_is_replaced(tmp_path: Path) -> None:
+    script = f"place=$TMPDIR/temporal-dev-server/odd/{JAVA_PLATFORM}; mkdir -p $place; cp -n /bin/true $place/temporal; $place/temporal --version > found"
+    ran = mainstay("test", "--", "sh", "-c", script, cwd=tmp_path)
+    assert "an SDK downloaded" in ran.stdout and "mainstay" in (tmp_path / "found").read_text(), ran.stdout + ran.stderr
+
+
+@long
+def test_start_local_of_java_needs_no_edit(tmp_path: Path) -> None:
+    (tmp_path / "pom.xml").write_text((TESTS / "java/secured/pom.xml").read_text().replace("temporal-sdk", "temporal-testing"))
+    (tmp_path / "src/main/java").mkdir(parents=True)
+    (tmp_path / "src/main/java/Local.java").write_text(JAVA_TEST)
+    libraries = java_libraries(tmp_path, tmp_path)
+
+    ran = mainstay("test", "--seeds", 1, "--", *JAVA, "-cp", f"target/classes:{libraries}", "Local", cwd=tmp_path)
+    assert ran.returncode == 0 and "passed, 1 workflow" in ran.stdout, ran.stdout + ran.stderr
