@@ -71,6 +71,12 @@ const PYTEST_STEPS: &[&[&str]] = &[
     &["-s", "tests/testing/test_projects.py"],
     &[
         "-s",
+        "tests/testing/test_messages.py",
+        "tests/testing/test_other_servers.py",
+        "tests/testing/test_verdict.py",
+    ],
+    &[
+        "-s",
         "tests/testing/test_fencing_page.py",
         "tests/testing/test_fork.py",
         "tests/testing/test_page.py",
