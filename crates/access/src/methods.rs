@@ -249,6 +249,10 @@ pub const ADMIN_SERVICE: Table = &[
         Needs::Namespace(Rights::WRITE),
         &["KeepRun", "SetTaskQueueLimits"],
     ),
+    (
+        Needs::Namespace(Rights::READ),
+        &["GetSuspensions", "ListCallableNexusEndpoints"],
+    ),
     // An imported history could forge principals and results.
     (
         Needs::Namespace(Rights::ADMIN),

@@ -2,6 +2,7 @@
 
 mod access;
 mod backups;
+mod callable_endpoints;
 mod copied_deployments;
 mod departure;
 mod import;
@@ -9,6 +10,7 @@ mod imported_tokens;
 mod keys;
 mod login_links;
 mod migration;
+mod suspensions;
 mod task_queue_limits;
 
 use std::sync::Arc;
@@ -266,10 +268,12 @@ register! {
     get_cluster_status(GetClusterStatusRequest) -> GetClusterStatusResponse,
     get_migration(GetMigrationRequest) -> GetMigrationResponse,
     get_nexus_callers(GetNexusCallersRequest) -> GetNexusCallersResponse,
+    get_suspensions(GetSuspensionsRequest) -> GetSuspensionsResponse,
     get_task_queue_limits(GetTaskQueueLimitsRequest) -> TaskQueueLimits,
     list_task_queue_limits(ListTaskQueueLimitsRequest) -> ListTaskQueueLimitsResponse,
     import_copy(ImportCopyRequest) -> ImportCopyResponse,
     import_workflow(ImportWorkflowRequest) -> ImportWorkflowResponse,
+    list_callable_nexus_endpoints(ListCallableNexusEndpointsRequest) -> ListCallableNexusEndpointsResponse,
     list_keys(ListKeysRequest) -> ListKeysResponse,
     move_shard(MoveShardRequest) -> MoveShardResponse,
     put_archival(PutArchivalRequest) -> PutArchivalResponse,
