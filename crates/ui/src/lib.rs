@@ -22,6 +22,7 @@ mod input;
 mod json;
 mod link;
 mod live;
+mod markdown;
 mod pages;
 mod payload;
 mod problem;

@@ -5,6 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
 use maud::{Markup, html};
 
+use crate::markdown;
+
 /// How many bytes of a payload are shown. The JSON view has all of it.
 const SHOWN_MAX_BYTES: usize = 16 << 10;
 /// The length limit of [`PayloadView::short_line`].
@@ -91,14 +93,24 @@ impl PayloadView {
         self.line().chars().take(LABEL_CHARS_MAX).collect()
     }
 
-    /// Renders a summary or details that a developer wrote. It is shown as plain text, never as Markdown.
+    /// Renders a summary that a developer wrote, as Markdown within a line.
     pub fn label(&self) -> Markup {
-        let encoded = if let Self::Encoded(_, json) = self {
-            Some(json)
-        } else {
-            None
-        };
-        html! { span.written data-payload=[encoded.filter(|json| json.len() <= SHOWN_MAX_BYTES)] { (truncated(&self.line())) } }
+        let text = truncated_as(&self.line(), markdown::inline);
+        html! { span.written data-payload=[self.for_codec_server()] { (text) } }
+    }
+
+    /// Renders details or a description that a developer wrote, as Markdown.
+    pub fn document(&self) -> Markup {
+        let text = truncated_as(&self.line(), markdown::blocks);
+        html! { div.written.markdown data-payload=[self.for_codec_server()] { (text) } }
+    }
+
+    /// The payload in proto JSON, if the page's script is to have it decoded.
+    fn for_codec_server(&self) -> Option<&str> {
+        match self {
+            Self::Encoded(_, json) if json.len() <= SHOWN_MAX_BYTES => Some(json.as_str()),
+            _ => None,
+        }
     }
 
     /// Renders the payload as a block.
@@ -110,7 +122,7 @@ impl PayloadView {
                 pre.payload { span.muted { (size) " bytes, base64 " } (truncated(text)) }
             },
             Self::Encoded(encoding, json) => html! {
-                pre.payload.encoded data-payload=[(json.len() <= SHOWN_MAX_BYTES).then_some(json)] {
+                pre.payload.encoded data-payload=[self.for_codec_server()] {
                     span.muted { "encoded as " (encoding) ", " (json.len()) " bytes" }
                 }
             },
@@ -120,9 +132,14 @@ impl PayloadView {
 
 /// The first [`SHOWN_MAX_BYTES`] of a text, with a note on how much is left out.
 fn truncated(text: &str) -> Markup {
+    truncated_as(text, |shown| html! { (shown) })
+}
+
+/// Like [`truncated`], with a function that renders the part that is shown.
+fn truncated_as(text: &str, render: fn(&str) -> Markup) -> Markup {
     let end = text.floor_char_boundary(SHOWN_MAX_BYTES);
     html! {
-        (&text[..end])
+        (render(&text[..end]))
         @if end < text.len() { span.muted { " … " (text.len() - end) " more bytes, see JSON" } }
     }
 }

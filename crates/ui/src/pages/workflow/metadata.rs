@@ -41,9 +41,9 @@ pub fn section(head: &Head<'_>) -> Markup {
     }
 }
 
-/// Renders a heading and a text, or nothing if the text is empty.
+/// Renders a heading and a text in Markdown, or nothing if the text is empty.
 fn titled_text(title: &str, value: &PayloadView) -> Markup {
-    html! { @if !value.line().is_empty() { h2 { (title) } p { (value.label()) } } }
+    html! { @if !value.line().is_empty() { h2 { (title) } (value.document()) } }
 }
 
 /// The current details as an HTML fragment, which is empty if there are none or no worker answers in time.
