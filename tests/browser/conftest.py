@@ -14,6 +14,7 @@ from support.server import KEEPS_CONNECTIONS
 
 IN_EVERY_GATE = ("test_codec_input.py", "test_login.py")
 """They guard against faults of access."""
+OPTIONAL_FEATURES = ["--dynamic-config-value", "frontend.WorkflowPauseEnabled=true", "--dynamic-config-value", "nexusoperation.enableStandalone=true"]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -31,8 +32,8 @@ def ui_port() -> int:
 @pytest.fixture(scope="session")
 def server(tmp_path_factory, ui_port):
     scratch = tmp_path_factory.mktemp("server")
-    with Server(*KEEPS_CONNECTIONS, "--ui-port", str(ui_port), "--search-attribute", "Colour=Keyword", data_dir=scratch / "data",
-                log=scratch / "server.log", headless=False) as s:
+    with Server(*KEEPS_CONNECTIONS, *OPTIONAL_FEATURES, "--ui-port", str(ui_port), "--search-attribute", "Colour=Keyword",
+                data_dir=scratch / "data", log=scratch / "server.log", headless=False) as s:
         yield s
 
 

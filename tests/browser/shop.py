@@ -99,5 +99,14 @@ class Stocktaking:
         await workflow.wait_condition(lambda: False)
 
 
-WORKFLOWS = [Order, Parcel, Refund, Stocktaking]
+@workflow.defn
+class Quote:
+    """Has a bug, so its workflow task fails again and again."""
+
+    @workflow.run
+    async def run(self, offer: dict) -> int:
+        return offer["price"]
+
+
+WORKFLOWS = [Order, Parcel, Quote, Refund, Stocktaking]
 ACTIVITIES = [reserve, charge, ship]

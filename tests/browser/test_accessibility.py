@@ -29,7 +29,8 @@ async def pages(ui, client, worker):
              f"{own}/activity?act=pause&id=2", f"{below}/schedules", f"{below}/new-schedule", f"{below}/batches", f"{below}/task-queues",
              f"{below}/task-queues/{QUEUE}", f"{below}/deployments", f"{below}/deployments/{name}",
              f"{below}/deployments/{name}/change?what=ramp&build=1.0", "/namespaces", below, "/cluster",
-             f"{below}/activities", f"{below}/new-workflow", f"{below}/workflows/{unpolled.id}", f"{below}/workflows?column=RunId&column=Colour"]
+             f"{below}/activities", f"{below}/nexus-operations", f"{below}/new-workflow",
+             f"{below}/workflows/{unpolled.id}", f"{below}/workflows?column=RunId&column=Colour"]
     yield [ui + path for path in paths]
     await run.terminate()
     await waits.terminate()

@@ -55,14 +55,14 @@ async def test_a_form_starts_one_workflow(ui: str, browser: Chromium, client: Cl
 
 async def test_a_run_tells_which_queue_no_worker_polls(ui: str, page: Page, client: Client, name: str) -> None:
     async def warns(condition: str) -> None:
-        await asyncio.to_thread(page.until, f"(text => {condition})(document.querySelector('#unpolled').innerText)")
+        await asyncio.to_thread(page.until, f"(text => {condition})(document.querySelector('#trouble').innerText)")
 
     run = await client.start_workflow(Order.run, name, id=name, task_queue=name)
     await asyncio.to_thread(page.go, f"{ui}{BELOW}/workflows/{name}")
     await warns(f"text.includes('No worker polls the task queue {name} for workflow tasks')")
     async with Worker(client, task_queue=name, workflows=[Order], workflow_runner=UnsandboxedWorkflowRunner()):
         await warns("text.includes('for activity tasks') && !text.includes('for workflow tasks')")
-        assert page.count("#unpolled p") == 1, "two activities wait in one queue"
+        assert page.count("#trouble .finding") == 1, "two activities wait in one queue"
         await run.terminate()
         await warns("text === ''")
 

@@ -88,9 +88,10 @@ def assert_readable(browser: Chromium, address: str, name: str) -> None:
             page.go("about:blank")
 
 
-async def test_summaries_and_details_are_shown_as_text(sale: str, page: Page) -> None:
+async def test_summaries_and_details_have_markdown_and_no_html(sale: str, page: Page) -> None:
     await asyncio.to_thread(page.go(sale).until, "document.querySelector('#current').innerText.includes('<i>Waiting</i> for a return')")
-    assert all(label in rows(page) for label in (LABEL, "Pack", "Ship", "Return window 30 d")), rows(page)
+    assert all(label in rows(page) for label in ("<img src=x> Print the label", "Pack", "Ship", "Return window 30 d")), rows(page)
+    assert page.text(".timeline th strong") == "Print"
     assert "<b>Tea</b> for the office" in page.text("#metadata") and "Two boxes\nBy post" in page.text("#metadata")
     assert "failed, timed out or canceled" in page.text(".legend") and not page.count("main img")
 

@@ -203,6 +203,9 @@ async def test_a_bug_in_the_engine_costs_one_workflow_until_it_is_resumed(
     checked = mainstay("cluster", "check", *servers.address)
     assert checked.returncode == 1 and re.search(r'workflow "struck" in namespace "default" .* set aside .*failpoint', checked.stdout + checked.stderr)
     assert "Workflows that are set aside: 1" in get(servers.ui, "/cluster")
+    page = get(servers.ui, "/namespaces/default/workflows/struck")
+    assert "The server has set this workflow aside" in page and "failpoint" in page
+    assert "aside" not in get(servers.ui, "/namespaces/default/workflows/spared")
     assert servers.metric("mainstay_apply_failures_total") >= 3 and "ready" in get(servers.metrics[0], "/readyz")
 
     async with a_worker(client, task_queue, [Ticking, Ender], [], max_cached_workflows=0):

@@ -27,7 +27,7 @@ function go(key) {
 
 document.addEventListener("keydown", event => {
   if (event.ctrlKey || event.metaKey || event.altKey) return;
-  const typing = event.target.matches("input, textarea, select");
+  const typing = event.target.matches("input:not([type=checkbox]), textarea, select");
   if (event.key === "Escape") {
     if (typing && !event.target.closest("dialog")) event.target.blur();
     document.querySelectorAll("details.menu[open]").forEach(menu => { menu.open = false; });
@@ -43,6 +43,7 @@ document.addEventListener("keydown", event => {
     "?": () => document.getElementById("help").togglePopover(),
     "j": () => move(1),
     "k": () => move(-1),
+    "x": () => document.querySelector("tr.at input[type=checkbox]")?.click(),
     "t": turn,
     "g": () => { waits = true; setTimeout(() => { waits = false; }, 1500); },
   };

@@ -5,7 +5,7 @@ const PAUSE_MS = 1000;
 /** What the reader opened is found again by its text. */
 const opened = region => new Set([...region.querySelectorAll("details[open] > summary")].map(summary => summary.textContent));
 
-const purpose = control => control.getAttribute("href") ?? control.textContent;
+const purpose = control => control.getAttribute("href") ?? control.getAttribute("value") ?? control.textContent;
 
 /** Answers what gives the focus back to the same control once the region is drawn anew. Several links may lead to one place. */
 function keepFocus(region) {
@@ -22,7 +22,9 @@ function swap(fresh) {
   for (const region of document.querySelectorAll("[data-region]")) {
     const next = fresh.getElementById(region.id);
     if (!next || next.innerHTML === region.dataset.before) continue;
-    if (region.contains(document.activeElement) && document.activeElement.matches("input, textarea, select")) continue;
+    if (region.contains(document.activeElement) && document.activeElement.matches("input:not([type=checkbox]), textarea, select")) continue;
+    // While rows are chosen, the list stands still: what is acted on must be what the user sees.
+    if (region.querySelector("input:checked")) continue;
     // Numbers that come late stay until the new ones are there.
     if (next.dataset.late) {
       region.dataset.late = next.dataset.late;
@@ -103,6 +105,10 @@ export function live(dress) {
       if (source?.readyState === EventSource.CLOSED) refresh();
     });
   }
+
+  // The list catches up when the last choice is taken back. A form's fields change only after its reset event.
+  const catchUp = () => setTimeout(() => { if (!document.querySelector("#selection input:checked")) refresh(); });
+  for (const kind of ["change", "reset"]) document.getElementById("selection")?.addEventListener(kind, catchUp);
 
   document.addEventListener("visibilitychange", () => {
     if (document.hidden) stop();

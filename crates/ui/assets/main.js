@@ -3,6 +3,7 @@ import { times } from "./times.js";
 import "./switches.js";
 import "./keys.js";
 import "./dialogs.js";
+import "./selection.js";
 import { views, late } from "./list.js";
 import { complete } from "./complete.js";
 import { decode } from "./codec.js";

@@ -22,6 +22,8 @@ use crate::user;
 
 /// How long a page waits for an API call. Queries and updates can take that long, since they depend on workers.
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long a page waits for a call that it can do without. The node that must answer may be down.
+const OPTIONAL_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// For clients of this name, the server leaves events that are not persisted yet out of a history.
 const CLIENT_NAME: HeaderValue = HeaderValue::from_static("temporal-ui");
 /// A little shorter than [`CALL_TIMEOUT`], so that the server's more specific error arrives first.
@@ -132,6 +134,14 @@ pub(crate) async fn with_timeout<T>(
         Ok(response) => Ok(response?.into_inner()),
         Err(_) => Err(Status::deadline_exceeded("the server did not respond in time").into()),
     }
+}
+
+/// Awaits a call that a page can do without; `None` if it fails or takes longer than [`OPTIONAL_CALL_TIMEOUT`].
+pub(crate) async fn if_answered<T>(call: impl Future<Output = Result<T, Problem>>) -> Option<T> {
+    tokio::time::timeout(OPTIONAL_CALL_TIMEOUT, call)
+        .await
+        .ok()?
+        .ok()
 }
 
 /// The in-process transport. It attaches the current user and the browser's address to each call.

@@ -28,6 +28,7 @@ embedded!(
     "keys.js",
     "list.js",
     "live.js",
+    "selection.js",
     "switches.js",
     "times.js"
 );

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use mainstay_api::RawHistory;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::HistoryEvent;
@@ -221,14 +222,39 @@ impl Page {
             (page.history, page.next_page_token)
         };
 
-        let events = history.unwrap_or_default().events;
-        Ok(Self {
-            events: events
+        Ok(Self::decode(history, next))
+    }
+
+    /// Fetches about `size` of the newest events, the newest first.
+    pub async fn newest(
+        api: &Api,
+        namespace: &str,
+        execution: WorkflowExecution,
+        size: i32,
+    ) -> Result<Self, Problem> {
+        let request = GetWorkflowExecutionHistoryReverseRequest {
+            namespace: namespace.to_owned(),
+            execution: Some(execution),
+            maximum_page_size: size,
+            next_page_token: Bytes::new(),
+        };
+        let page = with_timeout(
+            api.workflows()
+                .get_workflow_execution_history_reverse(request),
+        )
+        .await?;
+        Ok(Self::decode(page.history, page.next_page_token))
+    }
+
+    fn decode(history: Option<RawHistory>, next: Bytes) -> Self {
+        let encoded = history.unwrap_or_default().events;
+        Self {
+            events: encoded
                 .iter()
                 .filter_map(|event| Event::read(event))
                 .collect(),
             next,
-        })
+        }
     }
 
     /// The events grouped by [`Event::group`]. Both the groups and their events are in the order of the page.

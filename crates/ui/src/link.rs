@@ -136,6 +136,20 @@ impl Links<'_> {
         )
     }
 
+    /// The list of standalone Nexus operations, with a filter unless `query` is empty.
+    pub fn operations(&self, query: &str) -> String {
+        self.page("nexus-operations") + &parameters(&[("query", query)])
+    }
+
+    pub fn operation(&self, id: &str, run_id: &str) -> String {
+        format!(
+            "{}/{}/{}",
+            self.page("nexus-operations"),
+            segment(id),
+            segment(run_id)
+        )
+    }
+
     pub fn schedule(&self, id: &str) -> String {
         format!("{}/{}", self.page("schedules"), segment(id))
     }

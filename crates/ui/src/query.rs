@@ -5,10 +5,17 @@
 
 /// The term `field = 'value'`, with the value escaped.
 pub fn equals(field: &str, value: &str) -> String {
-    format!(
-        "{field} = '{}'",
-        value.replace('\\', "\\\\").replace('\'', "\\'")
-    )
+    format!("{field} = {}", quoted(value))
+}
+
+/// The term `field IN ('a', 'b')`, with the values escaped.
+pub fn one_of(field: &str, values: &[&str]) -> String {
+    let values: Vec<String> = values.iter().copied().map(quoted).collect();
+    format!("{field} IN ({})", values.join(", "))
+}
+
+fn quoted(value: &str) -> String {
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
 /// Adds the term `field = 'value'` to a filter, replacing such terms that it already has for the field.

@@ -231,6 +231,7 @@ fn help() -> Markup {
         ("/", "focus the filter"),
         ("j k", "next and previous row"),
         ("Enter", "open the row"),
+        ("x", "choose the row"),
         ("t", "relative, local or UTC times"),
         (
             "g w",

@@ -5,6 +5,7 @@
 //! the last attempt of a retried activity, so all earlier attempts are drawn as one span.
 
 mod drawing;
+mod grouping;
 mod scale;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use mainstay_api::temporal::enums::v1::{EventType as Kind, PendingActivityState};
 use mainstay_api::temporal::workflow::v1::PendingActivityInfo;
+use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
 
 use crate::api::Api;
+use crate::event_groups::{EventGroup, GroupNames};
 use crate::events::{Event, Page};
 use crate::format::{duration, nanos};
 use crate::json::{integer, text};
@@ -31,6 +34,8 @@ pub enum Phase {
     Backoff,
     Timer,
     Child,
+    /// The members of an event group.
+    Group,
 }
 
 impl Phase {
@@ -41,6 +46,7 @@ impl Phase {
             Self::Backoff => "backoff",
             Self::Timer => "timer",
             Self::Child => "child",
+            Self::Group => "group",
         }
     }
 
@@ -51,6 +57,7 @@ impl Phase {
             Self::Backoff => "earlier attempts and backoff",
             Self::Timer => "timer",
             Self::Child => "child runs",
+            Self::Group => "event group",
         }
     }
 }
@@ -91,6 +98,8 @@ pub struct Row {
     pub linked: Option<LinkedRun>,
     /// How many unfolded children the row is nested in.
     pub depth: usize,
+    /// The event groups that the row is nested in, the outermost first.
+    pub groups: Vec<EventGroup>,
     /// The faults that a test injected here.
     pub faults: Vec<Mark>,
     pub spans: Vec<Span>,
@@ -140,6 +149,14 @@ impl Timeline {
             apply_pending(&mut rows, activity);
         }
 
+        let names = GroupNames::of(events);
+        for event in events {
+            if let Some(row) = rows.get_mut(&event.id) {
+                row.groups = names.groups_of(event);
+            }
+        }
+        let own_rows = grouping::arrange(rows.into_values().collect());
+
         let from = events.first().map_or(until, |event| event.at);
         let to = events
             .last()
@@ -151,9 +168,41 @@ impl Timeline {
             .into_iter()
             .filter(|row| !row.spans.is_empty() || !row.marks.is_empty());
         Self {
-            rows: shared_rows.chain(rows.into_values()).collect(),
+            rows: shared_rows.chain(own_rows).collect(),
             from,
             to,
+        }
+    }
+
+    /// Shows that the run's workflow task or a Nexus operation is being retried, which has no events.
+    pub fn mark_retries(&mut self, described: &DescribeWorkflowExecutionResponse) {
+        let task = described.pending_workflow_task.as_ref();
+        if let Some(task) = task.filter(|task| task.attempt > 1)
+            && let Some(row) = self.rows.iter_mut().find(|row| row.kind == "task")
+            && let Some(failed_at) = row
+                .spans
+                .last()
+                .filter(|span| span.is_failure)
+                .and_then(|span| span.to)
+        {
+            row.note = format!("attempt {}", task.attempt);
+            next_phase(row, failed_at, false, Some(Phase::Backoff));
+        }
+
+        let operations = &described.pending_nexus_operations;
+        let retried: BTreeSet<i64> = operations
+            .iter()
+            .filter(|operation| operation.last_attempt_failure.is_some())
+            .map(|operation| operation.scheduled_event_id)
+            .collect();
+        for row in self
+            .rows
+            .iter_mut()
+            .filter(|row| retried.contains(&row.event))
+        {
+            if let Some(start) = row.spans.first_mut() {
+                start.phase = Phase::Backoff;
+            }
         }
     }
 
@@ -523,6 +572,23 @@ mod tests {
             [Phase::Backoff, Phase::Worker]
         );
         assert_eq!((row.spans[1].to, row.marks.len()), (None, 1));
+    }
+
+    #[test]
+    fn the_time_of_a_failing_activity_is_not_idle() {
+        let is_folded = |attempt| {
+            let pending = PendingActivityInfo {
+                attempt,
+                ..Default::default()
+            };
+            let timeline = Timeline::of(&activity(1)[..1], &[pending], 1_000 * SECOND);
+            let page = timeline
+                .markup(&PageQuery::default(), Place::default())
+                .into_string();
+            page.contains("idle for")
+        };
+        assert!(is_folded(1));
+        assert!(!is_folded(8));
     }
 
     #[test]

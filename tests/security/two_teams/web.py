@@ -32,7 +32,7 @@ PAGES_LEFT_OUT = {
     r".*/events": "a stream without an end, which only says that something has changed",
     r"/assets/.*": "static files",
     r"/(login|logout).*": "the same for every caller; test_login_system.py has the logins",
-    r".*/(cancel|delete|fork|limits|reset|signal|stop|terminate|unpause|update|\{action\})": "takes only a form, and then calls the API",
+    r".*/(cancel|delete|fork|limits|pause|reset|signal|stop|terminate|unpause|update|\{action\})": "takes only a form, and then calls the API",
 }
 PAGES_THAT_QUERY = ("/details", "/queries", "/stack")
 """These wait for a worker, which only the workflow `handler` has."""
@@ -139,6 +139,8 @@ def _paths(route: str, planted: Planted) -> dict[str, str]:
     }
     if "{activity}" in route:
         subjects = {name: {"activity": name, "run": run_id} for name, run_id in planted.activities.items()}
+    elif "/nexus-operations/" in route:
+        subjects = {name: {"operation": name, "run": run_id} for name, run_id in planted.operations.items()}
     elif "{workflow}" in route:
         subjects = {name: {"workflow": run.workflow_id, "run": run.run_id} for name, run in planted.runs.items()}
         if route.endswith(PAGES_THAT_QUERY):

@@ -27,7 +27,7 @@ use crate::shell::{Section, Shell};
 use crate::{Ui, json, payload};
 
 /// The confirmation of each action, by its name in the query parameter `done`.
-const DONE: [(&str, &str); 17] = [
+const DONE: [(&str, &str); 18] = [
     ("start", "The workflow was started."),
     ("signal", "The signal was sent."),
     ("cancel", "Cancellation was requested."),
@@ -37,6 +37,7 @@ const DONE: [(&str, &str); 17] = [
         "fork",
         "This is the fork. It waits until you unpause it; its open children were forked too.",
     ),
+    ("pause", "The run is paused."),
     ("unpause", "The run is no longer paused."),
     ("delete", "The run was deleted."),
     ("schedule", "Done."),
@@ -241,6 +242,23 @@ pub async fn fork(
     ))
 }
 
+pub async fn pause(
+    State(ui): State<Arc<Ui>>,
+    Path(run_ref): Path<RunRef>,
+    Form(fields): Form<Fields>,
+) -> Result<Response, Problem> {
+    let request = PauseWorkflowExecutionRequest {
+        namespace: run_ref.namespace.clone(),
+        workflow_id: run_ref.workflow_id.clone(),
+        run_id: run_ref.run_id.clone(),
+        identity: IDENTITY.into(),
+        reason: fields.reason,
+        request_id: request_id(),
+    };
+    with_timeout(ui.api.workflows().pause_workflow_execution(request)).await?;
+    Ok(redirect_to_run(&ui, &run_ref, "pause"))
+}
+
 pub async fn unpause(
     State(ui): State<Arc<Ui>>,
     Path(run_ref): Path<RunRef>,
@@ -299,14 +317,8 @@ pub async fn update(
     };
     let response = with_timeout(ui.api.workflows().update_workflow_execution(request)).await?;
 
-    let described = run_ref.describe(&ui).await?;
-    let head = Head {
-        ui: &ui,
-        run_ref: &run_ref,
-        described: &described,
-        context: &context,
-        is_archived: false,
-    };
+    let found = run_ref.find(&ui).await?;
+    let head = Head::of(&ui, &context, &run_ref, &found).await;
     // The run's head has no confirmation to show, and its dialogs have no events to suggest for a reset.
     let body = html! {
         (head.markup("history", None))

@@ -14,7 +14,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::workflow::{Head, RunRef};
+use super::workflow::RunRef;
 use super::{IDENTITY, csrf_field, request_id};
 use crate::Ui;
 use crate::api::with_timeout;
@@ -103,8 +103,13 @@ impl Action {
     }
 }
 
-/// The action buttons in the row of a pending activity.
-pub fn links(head: &Head<'_>, activity: &PendingActivityInfo) -> Markup {
+/// The action buttons of a pending activity.
+pub fn links(
+    ui: &Ui,
+    context: &RequestContext,
+    run_ref: &RunRef,
+    activity: &PendingActivityInfo,
+) -> Markup {
     let name = activity
         .activity_type
         .as_ref()
@@ -114,12 +119,10 @@ pub fn links(head: &Head<'_>, activity: &PendingActivityInfo) -> Markup {
         let query = parameters(&[("act", action.name()), ("id", &activity.activity_id)]);
         let label =
             html! { (action.label()) span.sr { " activity " (name) " " (activity.activity_id) } };
-        let missing_role = head
-            .context
-            .missing_role(action.method(), &head.run_ref.namespace);
+        let missing_role = context.missing_role(action.method(), &run_ref.namespace);
         button(
             &missing_role,
-            &format!("{}/activity{query}", head.run_ref.address(head.ui)),
+            &format!("{}/activity{query}", run_ref.address(ui)),
             "small",
             &label,
         )

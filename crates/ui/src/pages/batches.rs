@@ -15,7 +15,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::{IDENTITY, csrf_field};
+use super::{IDENTITY, csrf_field, selection};
 use crate::api::with_timeout;
 use crate::context::{CsrfToken, RequestContext};
 use crate::format::{count, enum_label, time_of};
@@ -113,11 +113,12 @@ pub async fn list(
     Ok(shell.respond(&ui, &context, body).await)
 }
 
-/// A page that says how many workflows match, and asks for confirmation.
+/// A page that says how many workflows match the filter or were chosen in the list, and asks for confirmation.
 pub async fn confirm(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
     Query(fields): Query<Fields>,
+    Query(all_fields): Query<Vec<(String, String)>>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let links = Links {
@@ -126,9 +127,18 @@ pub async fn confirm(
     };
     let verb = verb(&fields.operation)?;
 
+    // An empty filter would count every workflow.
+    let chosen = selection::filter(&all_fields)?;
+    let query = chosen.as_deref().unwrap_or(&fields.query);
+    if query.trim().is_empty() {
+        return Err(Problem::invalid(
+            "Choose workflows in the list, or enter a filter.",
+        ));
+    }
+
     let request = CountWorkflowExecutionsRequest {
         namespace: namespace.clone(),
-        query: fields.query.clone(),
+        query: query.to_owned(),
     };
     let matching = with_timeout(ui.api.workflows().count_workflow_executions(request)).await?;
     let missing_role = context.missing_role("StartBatchOperation", &namespace);
@@ -136,12 +146,16 @@ pub async fn confirm(
     let body = html! {
         section.panel.narrow {
             h1 { (verb) " " (count(matching.count)) " workflows?" }
-            p { "Workflows that currently match: " a href=(links.workflows(&fields.query)) { code { (fields.query) } } }
+            @if chosen.is_some() {
+                p { a href=(links.workflows(query)) { "The workflows that you chose" } }
+            } @else {
+                p { "Workflows that currently match: " a href=(links.workflows(query)) { code { (query) } } }
+            }
             form method="post" action=(links.page("batches")) {
                 (csrf_field(&context))
-                input type="hidden" name="query" value=(fields.query);
+                input type="hidden" name="query" value=(query);
                 input type="hidden" name="operation" value=(fields.operation);
-                input type="hidden" name="reason" value=(fields.reason);
+                label { "Reason" input name="reason" value=(fields.reason) required autocomplete="off"; }
                 div.buttons { a.button href=(links.page("batches")) { "No" } button.danger disabled[missing_role.is_some()] { (verb) } }
                 (note(&[missing_role]))
             }

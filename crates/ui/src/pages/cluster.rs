@@ -196,10 +196,10 @@ impl<'a> Map<'a> {
                     (fact("Nodes", &html! { (reachable) " of " (nodes.len()) " reachable" }))
                     (fact("Shards", &html! { (self.groups.iter().filter(|group| **group > 0).count()) }))
                     (fact("Without a leader", &html! {
-                        @if leaderless.is_empty() { "none" } @else { span.bad { @for group in &leaderless { (name(*group)) " " } } }
+                        @if leaderless.is_empty() { "none" } @else { span.bad { (names(&leaderless)) } }
                     }))
                     @if !unusable.is_empty() {
-                        (fact("Without a usable replica", &html! { span.bad { @for group in &unusable { (name(*group)) " " } } }))
+                        (fact("Without a usable replica", &html! { span.bad { (names(&unusable)) } }))
                     }
                     (fact("Last backup", &html! {
                         @match &self.status.last_backup { Some(backup) => { (time(Some(backup.taken_ns))) } None => { "none" } }
@@ -220,7 +220,13 @@ impl<'a> Map<'a> {
                     thead { tr {
                         th scope="col" { "Node" } th scope="col" { "State" } th.number scope="col" { "Leads" } th.number scope="col" { "Lag" }
                         @if nodes.len() > 1 { th scope="col" { span.sr { "Actions" } } }
-                        @for group in &self.groups { th.cell scope="col" title=(if *group == 0 { "Metadata: members, namespaces" } else { "A shard of the workflows" }) { (name(*group)) } }
+                        @for group in &self.groups {
+                            @if *group == 0 {
+                                th.cell scope="col" title="Members and namespaces" { (name(0)) }
+                            } @else {
+                                th.cell scope="col" title="A shard of the workflows" { small { "shard" } br; (group) }
+                            }
+                        }
                     } }
                     tbody { @for node in nodes { (self.row(node)) } }
                 }
@@ -440,13 +446,22 @@ fn fact(name: &str, value: &Markup) -> Markup {
     html! { div { dt { (name) } dd { (value) } } }
 }
 
-/// A group's label: `meta`, or the number of the shard.
+/// A group's label, such as `shard 1`.
 fn name(group: u32) -> String {
     if group == 0 {
-        "meta".into()
+        "metadata".into()
     } else {
-        group.to_string()
+        format!("shard {group}")
     }
+}
+
+fn names(groups: &[u32]) -> String {
+    groups
+        .iter()
+        .copied()
+        .map(name)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 #[cfg(test)]
@@ -504,6 +519,7 @@ mod tests {
                 && page.contains(">down<")
         );
         assert!(page.contains("none"), "group 1 has a leader");
+        assert!(page.contains("<small>shard</small><br>1</th>"), "{page}");
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub async fn home(State(ui): State<Arc<Ui>>, context: RequestContext) -> Redirec
 }
 
 /// The first page of namespaces; empty if it cannot be read.
-async fn namespace_names(ui: &Ui) -> Vec<String> {
+pub(super) async fn namespace_names(ui: &Ui) -> Vec<String> {
     let listed = with_timeout(
         ui.api
             .workflows()

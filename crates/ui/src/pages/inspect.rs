@@ -260,22 +260,12 @@ async fn respond_with_tab(
     title: &str,
     body: Markup,
 ) -> Result<Response, Problem> {
-    let FoundRun {
-        described,
-        is_archived,
-    } = run_ref.find(ui).await?;
-    if is_archived {
+    let found = run_ref.find(ui).await?;
+    if found.is_archived {
         return Ok(redirect_to_history(ui, run_ref));
     }
 
-    let head = Head {
-        ui,
-        run_ref,
-        described: &described,
-        context,
-        is_archived,
-    };
-
+    let head = Head::of(ui, context, run_ref, &found).await;
     let page = html! { (head.markup(tab, None)) (body) (head.dialogs(&Page::default())) };
     let shell = Shell {
         section: Section::Workflows,

@@ -4,6 +4,7 @@ mod actions;
 mod activities;
 mod archived;
 mod batches;
+mod calls;
 mod cluster;
 mod columns;
 mod deployment_change;
@@ -18,9 +19,12 @@ mod nexus;
 mod queue_limits;
 mod schedule_form;
 mod schedules;
+mod selection;
 mod standalone_activities;
+mod standalone_operations;
 mod start;
 mod task_queues;
+mod trouble;
 pub mod workflow;
 mod workflows;
 
@@ -134,6 +138,22 @@ pub fn routes() -> Vec<Route> {
             "/namespaces/{namespace}/activities/{activity}/{run}/stop",
             post(standalone_activities::stop),
         ),
+        (
+            "/namespaces/{namespace}/nexus-operations",
+            get(standalone_operations::list),
+        ),
+        (
+            "/namespaces/{namespace}/nexus-operations/{operation}/{run}",
+            get(standalone_operations::page),
+        ),
+        (
+            "/namespaces/{namespace}/nexus-operations/{operation}/{run}/events",
+            get(standalone_operations::events),
+        ),
+        (
+            "/namespaces/{namespace}/nexus-operations/{operation}/{run}/stop",
+            post(standalone_operations::stop),
+        ),
         ("/namespaces/{namespace}/workflows", get(workflows::page)),
         ("/namespaces/{namespace}/archived", get(archived::list)),
         (
@@ -205,6 +225,10 @@ pub fn routes() -> Vec<Route> {
             post(actions::fork),
         ),
         (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/pause",
+            post(actions::pause),
+        ),
+        (
             "/namespaces/{namespace}/workflows/{workflow}/{run}/unpause",
             post(actions::unpause),
         ),
@@ -261,8 +285,24 @@ pub fn status(status: Status) -> Markup {
     html! { span class={ "st " (class) } { i.dot {} (label) } }
 }
 
-/// The status that a list shows instead of "Running" once an activity has failed twice in a row; otherwise `None`.
+/// Whether the server reports that a run's workflow task keeps failing.
+fn has_failing_task(attributes: Option<&SearchAttributes>) -> bool {
+    attributes.is_some_and(|attributes| {
+        attributes
+            .indexed_fields
+            .contains_key("TemporalReportedProblems")
+    })
+}
+
+/// The status that a list shows instead of "Running" once the workflow task keeps failing, or an activity has failed
+/// twice in a row; otherwise `None`.
 pub fn failing(attributes: Option<&SearchAttributes>) -> Option<Markup> {
+    if has_failing_task(attributes) {
+        return Some(
+            html! { span.st.timedout title="Running; its workflow task keeps failing" { i.dot {} "Task failing" } },
+        );
+    }
+
     let failures =
         crate::payload::of(attributes?.indexed_fields.get("MainstayActivityFailures")?).line();
     let count = failures.parse::<u32>().ok().filter(|count| *count > 1)?;

@@ -18,15 +18,13 @@ use crate::link::{Links, unsegment};
 use crate::problem::Problem;
 use crate::rights::note;
 
-/// Fetches a queue's limits; `None` if that fails, as it does for a queue with a reserved name.
-pub async fn read(ui: &Ui, namespace: &str, name: &str) -> Option<TaskQueueLimits> {
+/// Fetches a queue's limits. That fails for a queue with a reserved name.
+pub async fn fetch(ui: &Ui, namespace: &str, name: &str) -> Result<TaskQueueLimits, Problem> {
     let request = GetTaskQueueLimitsRequest {
         namespace: namespace.into(),
         task_queue: name.into(),
     };
-    with_timeout(ui.api.admin().get_task_queue_limits(request))
-        .await
-        .ok()
+    with_timeout(ui.api.admin().get_task_queue_limits(request)).await
 }
 
 /// The limits as a short text, such as `paused, 5 at once`; empty if there are none.

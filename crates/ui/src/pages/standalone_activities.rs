@@ -20,15 +20,16 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::{IDENTITY, csrf_field, request_id};
+use super::{IDENTITY, csrf_field, request_id, trouble};
 use crate::api::with_timeout;
 use crate::context::RequestContext;
+use crate::failure::FailureView;
 use crate::format::{enum_label, time_of};
 use crate::link::{Links, Segment, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
-use crate::{Ui, json, live, payload};
+use crate::{Ui, live, payload};
 
 const PAGE_SIZE: i32 = 50;
 /// The predefined views, each with its name and its filter.
@@ -88,7 +89,10 @@ pub async fn list(
         };
 
     let body = html! {
-        h1 { "Standalone activities" }
+        div.head {
+            h1 { "Standalone activities" }
+            div.acts { a.button href=(links.operations("")) { "Standalone Nexus operations" } }
+        }
         form.filter method="get" action=(links.activities("")) role="search" {
             label.sr for="filter-of-activities" { "Filter" }
             input.mono #filter-of-activities type="search" name="query" value=(params.query) spellcheck="false" autocomplete="off"
@@ -191,6 +195,7 @@ pub async fn page(
     let info = described.info.clone().unwrap_or_default();
     let address = links.activity(&id, &run_id);
     let missing_role = context.missing_role("TerminateActivityExecution", &namespace);
+    let finding = trouble::activities::of_standalone(&info);
 
     let body = html! {
         div #activity data-region {
@@ -198,7 +203,9 @@ pub async fn page(
                 nav.crumbs aria-label="Breadcrumb" { a href=(links.activities("")) { "Activities" } }
                 h1.mono { (id) }
                 (status(info.status()))
+                (trouble::badge(finding.as_slice()))
             }
+            (trouble::panel(finding.as_slice()))
             section.summary { (facts(&links, &info)) }
             h2 { "Input" }
             (payload::all(described.input.as_ref()))
@@ -259,10 +266,7 @@ fn facts(links: &Links<'_>, info: &ActivityExecutionInfo) -> Markup {
 fn failure(title: &str, failure: &Failure) -> Markup {
     html! {
         h2 { (title) }
-        details {
-            summary.bad { (failure.message) }
-            (json::fields(&json::of("temporal.api.failure.v1.Failure", &prost::Message::encode_to_vec(failure))))
-        }
+        (FailureView::of(failure).markup())
     }
 }
 

@@ -240,7 +240,7 @@ pub async fn page(
         ),
     ];
     let workers = workers(&ui, &namespace, equals("TaskQueue", &name)).await;
-    let limits = queue_limits::read(&ui, &namespace, &name).await;
+    let limits = queue_limits::fetch(&ui, &namespace, &name).await.ok();
 
     let body = html! {
         div.title {
@@ -326,7 +326,7 @@ pub async fn events(
             let activities = describe(&ui, &namespace, &name, TaskQueueType::Activity)
                 .await
                 .ok()?;
-            let limits = queue_limits::read(&ui, &namespace, &name)
+            let limits = queue_limits::fetch(&ui, &namespace, &name)
                 .await
                 .unwrap_or_default();
             fingerprint(&tasks, &activities, &limits)

@@ -23,28 +23,28 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use tonic::metadata::MetadataValue;
 
-use super::{actions, activities, execution};
+use super::trouble::Watch;
+use super::{actions, activities, calls, execution};
 use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::events::Page;
+use crate::failure::FailureView;
 use crate::format::{self, nanos, time, time_of};
 use crate::link::{Links, unsegment};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 use crate::timeline::{self, Place, Timeline};
-use crate::{Ui, json, live, payload};
+use crate::{Ui, live, payload};
 
 mod archived;
 pub mod document;
 mod event_list;
 mod head;
 pub mod metadata;
-mod unpolled;
 
 pub use archived::FoundRun;
 use event_list::EventList;
 pub use head::Head;
-use unpolled::UnpolledQueues;
 
 /// How many children can be unfolded in the timeline. Each costs a request for a page of events.
 const UNFOLDED_MAX: usize = 10;
@@ -189,10 +189,7 @@ pub async fn page(
     let token = URL_SAFE_NO_PAD
         .decode(&params.token)
         .map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
-    let FoundRun {
-        described,
-        is_archived,
-    } = run_ref.find(&ui).await?;
+    let found = run_ref.find(&ui).await?;
 
     let is_newest_first = params.order == "new";
     let run = execution(&run_ref.workflow_id, &run_ref.run_id);
@@ -204,31 +201,22 @@ pub async fn page(
         is_newest_first,
     )
     .await?;
-    let head = Head {
-        ui: &ui,
-        run_ref: &run_ref,
-        described: &described,
-        context: &context,
-        is_archived,
-    };
-    // The page warns of task queues in which the run has tasks and which no worker polls.
-    let unpolled = UnpolledQueues::of(&ui, &run_ref.namespace, &described).await;
+    let head = Head::of(&ui, &context, &run_ref, &found).await;
     let event_list = EventList {
         address: &run_ref.address(&ui),
         params: &params,
         history: &history,
-        reset: (!is_archived)
+        reset: (!found.is_archived)
             .then(|| context.missing_role("ResetWorkflowExecution", &run_ref.namespace)),
     };
     let timeline_section = render_timeline(
         &ui,
-        timeline(&history, &described, is_newest_first),
+        timeline(&history, &found.described, is_newest_first),
         &params,
     )
     .await;
 
     let body = html! {
-        (unpolled.markup(&run_ref.links(&ui)))
         (head.markup("history", actions::done(&params.done)))
         (metadata::section(&head))
         (head.outcome(&history))
@@ -242,7 +230,7 @@ pub async fn page(
     let events = head.is_running().then(|| {
         live::stream_url(
             &format!("{}/events", run_ref.address(&ui)),
-            unpolled.fingerprint(&described),
+            Watch::fingerprint(&found.described, &head.findings),
         )
     });
     let shell = Shell {
@@ -254,22 +242,17 @@ pub async fn page(
     Ok(shell.respond(&ui, &context, body).await)
 }
 
-/// The event stream that tells the browser when the run changes.
+/// The event stream that tells the browser when the run or its trouble changes.
 pub async fn events(
     State(ui): State<Arc<Ui>>,
-    Path(run): Path<Run>,
+    Path(run_ref): Path<RunRef>,
     Query(seen): Query<live::StreamQuery>,
+    context: RequestContext,
 ) -> Response {
-    let run_ref = Arc::new(RunRef::from(run));
+    let watch = Arc::new(Watch::new(ui, context, run_ref));
     live::changes(&seen, move || {
-        let ui = ui.clone();
-        let run_ref = run_ref.clone();
-        async move {
-            let described = run_ref.describe(&ui).await.ok()?;
-            UnpolledQueues::of(&ui, &run_ref.namespace, &described)
-                .await
-                .fingerprint(&described)
-        }
+        let watch = watch.clone();
+        async move { watch.poll().await }
     })
 }
 
@@ -332,7 +315,11 @@ fn timeline(
 
     let mut events = history.events.clone();
     events.sort_by_key(|event| event.id);
-    Timeline::of(&events, &described.pending_activities, until)
+    let mut timeline = Timeline::of(&events, &described.pending_activities, until);
+    if reaches_end && info.close_time.is_none() {
+        timeline.mark_retries(described);
+    }
+    timeline
 }
 
 /// Renders a timeline with its filter, after fetching the children that the user has unfolded.
@@ -345,10 +332,10 @@ async fn render_timeline(ui: &Ui, mut timeline: Timeline, params: &PageQuery) ->
     html! { section #timeline { (timeline::filter(params)) div data-region #picture { (timeline.markup(params, place)) } } }
 }
 
-/// The pending activities and Nexus operations, which are what users look for when a run is stuck.
+/// The pending activities, Nexus operations and callbacks.
 fn pending(head: &Head<'_>) -> Markup {
     let activities = &head.described.pending_activities;
-    let links = |activity: &PendingActivityInfo| html! { @if !head.is_archived { (activities::links(head, activity)) } };
+    let links = |activity: &PendingActivityInfo| html! { @if !head.is_archived { (activities::links(head.ui, head.context, head.run_ref, activity)) } };
 
     html! {
         section #pending data-region {
@@ -363,7 +350,7 @@ fn pending(head: &Head<'_>) -> Markup {
                     tbody { @for activity in activities.iter().take(100) { (pending_row(activity, &links(activity))) } }
                 }
             }
-            (super::nexus::pending(head.described))
+            (calls::tables(head.described))
         }
     }
 }
@@ -384,28 +371,25 @@ fn pending_row(activity: &PendingActivityInfo, links: &Markup) -> Markup {
         tr {
             td {
                 b { (activity.activity_type.as_ref().map(|kind| kind.name.as_str()).unwrap_or_default()) }
-                br; span.muted.mono { (activity.activity_id) }
+                br; span.muted { "id " span.mono { (activity.activity_id) } }
             }
-            td {
+            td.words {
                 (state)
                 @if let Some(at) = &activity.last_started_time { br; span.muted { "started " (time_of(Some(at))) } }
                 @if let Some(at) = &activity.last_heartbeat_time { br; span.muted { "heartbeat " (time_of(Some(at))) } }
             }
             td.number data-label="Attempt" { @if activity.attempt > 0 { (activity.attempt) (attempt_limit) } }
-            td data-label="Next attempt" {
+            td.words data-label="Next attempt" {
                 @if activity.last_started_time.is_none() || activity.next_attempt_schedule_time.is_some() { (time(next_attempt.map(nanos))) }
                 @if let Some(backoff) = format::span_of(activity.current_retry_interval.as_ref()) {
-                    br; span.muted { "pause " (backoff) }
+                    br; span.muted { "retry interval " (backoff) }
                 }
             }
             td.failure {
                 @match &activity.last_failure {
                     Some(failure) => {
-                        details {
-                            summary.bad { (failure.message) }
-                            (json::fields(&json::of("temporal.api.failure.v1.Failure", &prost::Message::encode_to_vec(failure))))
-                        }
-                        @if !activity.last_worker_identity.is_empty() { span.muted.mono { (activity.last_worker_identity) } }
+                        (FailureView::of(failure).markup())
+                        @if !activity.last_worker_identity.is_empty() { span.muted { "worker " span.mono { (activity.last_worker_identity) } } }
                     }
                     None => span.muted { "none" },
                 }

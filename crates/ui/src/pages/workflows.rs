@@ -22,7 +22,8 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::columns::{self, Columns};
-use super::{STATUSES, status};
+use super::workflow::is_open;
+use super::{STATUSES, selection, status};
 use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::format::{self, count, nanos, span, time_of};
@@ -39,10 +40,14 @@ const COUNTS_TIMEOUT: Duration = Duration::from_millis(80);
 const STATUS_FIELD: &str = "ExecutionStatus";
 
 /// The predefined views, each with its name and its filter.
-const VIEWS: [(&str, &str); 6] = [
+const VIEWS: [(&str, &str); 7] = [
     ("All", ""),
     ("Running", "ExecutionStatus = 'Running'"),
     ("Stuck on an activity", super::STUCK_FILTER),
+    (
+        "Stuck on a workflow task",
+        "ExecutionStatus = 'Running' AND TemporalReportedProblems IS NOT NULL",
+    ),
     (
         "Failed or timed out",
         "ExecutionStatus IN ('Failed', 'TimedOut', 'Terminated')",
@@ -259,8 +264,16 @@ pub async fn page(
         params: &params,
         columns: &columns,
         completions: &completions,
+        may_start_batch: context
+            .missing_role("StartBatchOperation", &namespace)
+            .is_none(),
     };
     let missing_role = context.missing_role("StartWorkflowExecution", &namespace);
+    let table = html! {
+        div #rows data-region {
+            @if error.is_none() { (view.table(&rows)) (view.pager(&rows)) }
+        }
+    };
 
     let body = html! {
         div.head {
@@ -273,9 +286,7 @@ pub async fn page(
         (note(&[missing_role]))
         (view.filter(error.as_ref()))
         @if error.is_none() { (view.chips(counts.ok().and_then(Result::ok).as_deref())) }
-        div #rows data-region {
-            @if error.is_none() { (view.table(&rows)) (view.pager(&rows)) }
-        }
+        @if view.may_start_batch { (selection::form(&links, &table)) } @else { (table) }
         (columns.dialog(&links, &custom, &[("query", &params.query), ("sort", &params.sort)]))
     };
 
@@ -338,6 +349,7 @@ pub async fn counts(
         params: &params,
         columns: &Columns::default(),
         completions: "",
+        may_start_batch: false,
     }
     .chips(Some(&counts)))
 }
@@ -375,6 +387,8 @@ struct View<'a> {
     columns: &'a Columns,
     /// The names of the search attributes, separated by spaces, with which the script completes a filter.
     completions: &'a str,
+    /// Whether the user may act on chosen rows.
+    may_start_batch: bool,
 }
 
 impl View<'_> {
@@ -518,7 +532,10 @@ impl View<'_> {
             tr {
                 @let failing = super::failing(row.search_attributes.as_ref()).filter(|_| row.status() == super::Status::Running);
                 @if shows(STATUS_FIELD) { td.c-status { (failing.unwrap_or_else(|| status(row.status()))) } }
-                td.c-id { a.mono href=(self.links.run(&execution.workflow_id, &execution.run_id)) { (execution.workflow_id) } }
+                td.c-id {
+                    @if self.may_start_batch && is_open(row.status()) { (selection::check_box(&execution.workflow_id, &execution.run_id)) }
+                    a.mono href=(self.links.run(&execution.workflow_id, &execution.run_id)) { (execution.workflow_id) }
+                }
                 @if shows("WorkflowType") { td.c-type { button.word form="filter" name="type" value=(kind) { (kind) } } }
                 @if shows("TaskQueue") { td.c-queue { button.word form="filter" name="queue" value=(row.task_queue) { (row.task_queue) } } }
                 @if shows("StartTime") { td.c-start { (time_of(row.start_time.as_ref())) } }

@@ -60,7 +60,8 @@ fn address(params: &PageQuery) -> String {
 }
 
 impl Row {
-    /// Whether a lowercase filter is the row's state (`failed`, `pending`) or occurs in one of its texts.
+    /// Whether a lowercase filter is the row's state (`failed`, `pending`) or occurs in one of its texts or in the name of
+    /// one of its groups.
     fn matches(&self, filter: &str) -> bool {
         let has_failed = self
             .spans
@@ -79,7 +80,11 @@ impl Row {
         let mut texts = [self.kind, &self.label, &self.note, &summary]
             .into_iter()
             .chain(marks);
-        states.contains(&(true, filter)) || texts.any(|text| text.to_lowercase().contains(filter))
+        let mut group_names = self.groups.iter().map(|group| group.name.line());
+
+        states.contains(&(true, filter))
+            || texts.any(|text| text.to_lowercase().contains(filter))
+            || group_names.any(|name| name.to_lowercase().contains(filter))
     }
 }
 
@@ -120,6 +125,7 @@ impl Timeline {
             @if !filter.is_empty() { p.muted { (rows.len()) " of " (self.rows.len()) " rows match." } }
             ul.legend aria-label="Legend" {
                 (legend())
+                @if self.rows.iter().any(|row| row.kind == "group") { (sample("bar group", Phase::Group.label())) }
                 @if self.rows.iter().any(|row| !row.faults.is_empty()) { li { b.bad { "▼ " } "injected fault" } }
                 @if has_idle_time && is_folded { (sample("fold", "idle time, folded")) }
                 @if has_idle_time { li { a href=(address(&PageQuery { idle: toggled_idle.into(), ..params.clone() })) { (toggle_label) } } }
@@ -139,10 +145,11 @@ impl Timeline {
                     .map(|mark| mark.at..mark.at),
             );
 
-            // Only a span on a worker is busy throughout. Of any other, just the two ends must stay outside folds.
+            // A span on a worker is busy throughout, and so are retries. Of any other, just the two ends must stay outside
+            // folds.
             for part in &row.spans {
                 let end = part.to.unwrap_or(self.to);
-                let busy_until = if part.phase == Phase::Worker {
+                let busy_until = if matches!(part.phase, Phase::Worker | Phase::Backoff) {
                     end
                 } else {
                     part.from
@@ -161,6 +168,7 @@ impl Drawing<'_> {
         let linked = row.linked.as_ref().zip(self.place.base);
         html! {
             @for _ in 0..row.depth { span.indent {} }
+            @for _ in &row.groups { span.in-group {} }
             @if let Some((child, _)) = linked.filter(|_| row.kind == "child") { (self.toggle(&child.run_id, row)) }
             @if let Some((run, base)) = linked {
                 a.icon href=(run.address(base)) title=(run.workflow_id) aria-label={ "Open workflow " (run.workflow_id) } { "↗" }

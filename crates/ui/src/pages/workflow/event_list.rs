@@ -7,6 +7,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::PageQuery;
+use crate::event_groups::GroupNames;
 use crate::events::{Event, Page};
 use crate::format::{span, time};
 use crate::json;
@@ -88,10 +89,11 @@ impl EventList<'_> {
 
     /// The compact view: one row for each group of events, such as those of one activity.
     fn compact(&self) -> Markup {
+        let names = GroupNames::of(&self.history.events);
         html! {
             ol.events {
                 @for group in self.history.groups() {
-                    @if let Some(first) = group.iter().min_by_key(|event| event.id) { (self.group(first, &group)) }
+                    @if let Some(first) = group.iter().min_by_key(|event| event.id) { (self.group(first, &group, &names)) }
                 }
             }
         }
@@ -99,7 +101,7 @@ impl EventList<'_> {
 
     /// The row of a group, such as all events of one activity, which expands to its events. `first` is the earliest
     /// one.
-    fn group(&self, first: &Event, group: &[&Event]) -> Markup {
+    fn group(&self, first: &Event, group: &[&Event], names: &GroupNames) -> Markup {
         let last = group
             .iter()
             .copied()
@@ -120,7 +122,10 @@ impl EventList<'_> {
                             @if group.len() > 1 && !first.is_workflow_task() { (group_title(&title)) } @else { (title) }
                             @if last.id != first.id { " " span.end { (outcome_label(last)) } }
                         }
-                        span.subject { (first.subject()) @if let Some(summary) = first.summary() { " · " (summary.label()) } }
+                        span.subject {
+                            (group_tags(names, first)) (first.subject())
+                            @if let Some(summary) = first.summary() { " · " (summary.label()) }
+                        }
                         span.took { @if last.id != first.id { (span(last.at - first.at)) } }
                         (time(Some(first.at)))
                     }
@@ -157,6 +162,7 @@ impl EventList<'_> {
 
     /// The full view: one row for each event.
     fn full(&self) -> Markup {
+        let names = GroupNames::of(&self.history.events);
         html! {
             ol.events.full {
                 @for event in &self.history.events {
@@ -164,7 +170,7 @@ impl EventList<'_> {
                         div.line {
                             span.number { (event.id) }
                             span class={ "what" @if event.is_failure() { " bad" } } { (event.name()) }
-                            span.subject { (event.subject()) }
+                            span.subject { (group_tags(&names, event)) (event.subject()) }
                             (time(Some(event.at)))
                         }
                         (self.event(event, false))
@@ -184,6 +190,11 @@ impl EventList<'_> {
             }
         }
     }
+}
+
+/// The names of the SDK's event groups that an event is in.
+fn group_tags(names: &GroupNames, event: &Event) -> Markup {
+    html! { @for group in names.groups_of(event) { span.group-tag title="Event group" { (group.name.label()) } " " } }
 }
 
 /// The title of a group, from the name of its first event: `Activity task scheduled` becomes `Activity`.

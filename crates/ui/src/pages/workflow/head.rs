@@ -1,26 +1,31 @@
-//! The parts that all tabs of a run share: title, summary, tab bar, and the buttons and dialogs of its actions.
+//! The parts that all tabs of a run share: title, trouble, summary, tab bar, and the buttons and dialogs of its actions.
 
 use mainstay_api::temporal::common::v1::WorkflowExecution;
-use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
+use mainstay_api::temporal::workflowservice::v1::{
+    DescribeNamespaceRequest, DescribeWorkflowExecutionResponse,
+};
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{RunRef, is_open};
+use super::{FoundRun, RunRef, is_open};
+use crate::api::{if_answered, with_timeout};
 use crate::context::RequestContext;
 use crate::events::Page;
 use crate::format::{self, bytes, count, nanos, span, span_of, time_of};
 use crate::input::Input;
 use crate::json::{self, at, text};
+use crate::pages::trouble::{self, Finding, Subject};
 use crate::pages::{csrf_field, status};
 use crate::rights::{MissingRole, note};
 use crate::{Ui, payload};
 
 /// The gRPC method that each action calls, which decides the role that it needs.
-const METHODS: [(&str, &str); 7] = [
+const METHODS: [(&str, &str); 8] = [
     ("signal", "SignalWorkflowExecution"),
     ("update", "UpdateWorkflowExecution"),
     ("cancel", "RequestCancelWorkflowExecution"),
     ("terminate", "TerminateWorkflowExecution"),
+    ("pause", "PauseWorkflowExecution"),
     ("unpause", "UnpauseWorkflowExecution"),
     ("reset", "ResetWorkflowExecution"),
     ("delete", "DeleteWorkflowExecution"),
@@ -34,9 +39,46 @@ pub struct Head<'a> {
     pub context: &'a RequestContext,
     /// An archived run has only its history tab. Of the actions only a fork works, which reads nothing but the history.
     pub is_archived: bool,
+    /// Why the run does not go on; empty if nothing is wrong.
+    pub findings: Vec<Finding>,
+    /// Whether the namespace is known to refuse pauses of workflows.
+    is_pause_off: bool,
 }
 
-impl Head<'_> {
+impl<'a> Head<'a> {
+    /// Fetches what the head shows besides the run's description.
+    pub async fn of(
+        ui: &'a Ui,
+        context: &'a RequestContext,
+        run_ref: &'a RunRef,
+        found: &'a FoundRun,
+    ) -> Self {
+        let mut head = Self {
+            ui,
+            run_ref,
+            described: &found.described,
+            context,
+            is_archived: found.is_archived,
+            findings: Vec::new(),
+            is_pause_off: false,
+        };
+        if found.is_archived {
+            return head;
+        }
+
+        let subject = Subject {
+            ui,
+            context,
+            run_ref,
+            described: &found.described,
+        };
+        head.findings = Box::pin(subject.findings()).await;
+        if head.can_be_paused() {
+            head.is_pause_off = allows_pause(ui, &run_ref.namespace).await == Some(false);
+        }
+        head
+    }
+
     /// Whether the run is open, which includes a paused one.
     pub fn is_running(&self) -> bool {
         self.described
@@ -45,7 +87,7 @@ impl Head<'_> {
             .is_some_and(|info| is_open(info.status()))
     }
 
-    /// The title, summary and tab bar, with `tab` highlighted. `done` confirms the action that led here.
+    /// The title, trouble, summary and tab bar, with `tab` highlighted. `done` confirms the action that led here.
     pub fn markup(&self, tab: &str, done: Option<&str>) -> Markup {
         let info = self
             .described
@@ -72,12 +114,15 @@ impl Head<'_> {
                 }
                 h1.mono { (self.run_ref.workflow_id) }
                 (status(info.status()))
+                (trouble::badge(&self.findings))
                 @if self.is_archived { span.tag { "archived" } }
                 @if self.described.workflow_extended_info.as_ref().is_some_and(|extended_info| extended_info.cancel_requested) && self.is_running() {
                     span.tag { "cancellation requested" }
                 }
             }
+            // The panel grows and shrinks live, and must not move a button under the pointer.
             (self.buttons())
+            div #trouble data-region { (trouble::panel(&self.findings)) }
             section.summary #summary data-region { (self.facts()) }
             @if self.is_archived {
                 p.muted #archived { "This run is past its retention. It is read from archival, and cannot be changed or queried." }
@@ -96,6 +141,10 @@ impl Head<'_> {
             .as_ref()
             .is_some_and(|extended_info| extended_info.pause_info.is_some())
             && self.is_running()
+    }
+
+    fn can_be_paused(&self) -> bool {
+        self.is_running() && !self.is_paused()
     }
 
     /// The role that the user lacks for an action. `None` also for an action that is not in [`METHODS`].
@@ -130,6 +179,7 @@ impl Head<'_> {
                     (button("signal", "Signal", "")) (button("update", "Update", ""))
                     (button("cancel", "Cancel", "")) (button("terminate", "Terminate", "danger"))
                 }
+                @if self.can_be_paused() { (button("pause", "Pause", "")) }
                 @if self.is_paused() { (button("unpause", "Unpause", "")) }
                 (button("reset", "Reset", "")) (button("fork", "Fork", ""))
                 (button("delete", "Delete", "danger"))
@@ -286,8 +336,29 @@ impl Head<'_> {
                 label { "Namespace" input name="namespace" required autocomplete="off"; }
                 label.check { input type="checkbox" name="reapply" value="1"; "Deliver later signals" }
             }, "Fork"))
+            @if self.can_be_paused() { (self.pause_dialog()) }
             @if self.is_paused() { (self.dialog("unpause", "Unpause?", "Workers get its tasks and activities again.", html! {}, "Unpause")) }
             (self.dialog("delete", "Delete this run?", "The run, its history and its visibility record are deleted permanently.", html! {}, "Delete"))
+        }
+    }
+
+    /// The dialog that pauses the run, or says how to allow that.
+    fn pause_dialog(&self) -> Markup {
+        if !self.is_pause_off {
+            let warning = "Workers get none of its tasks and activities until it is unpaused. Running attempts go on, and so do timeouts.";
+            let reason = html! { label { "Reason" input name="reason" autocomplete="off"; } };
+            return self.dialog("pause", "Pause?", warning, reason, "Pause");
+        }
+
+        html! {
+            dialog #pause popover aria-labelledby="pause-title" {
+                h2 #pause-title { "Pausing is off" }
+                p {
+                    "As on Temporal, workflows can be paused only where the dynamic setting " code { "frontend.WorkflowPauseEnabled" }
+                    " is true. Activities and task queues can be paused without it."
+                }
+                div.buttons { button type="button" popovertarget="pause" popovertargetaction="hide" { "Go back" } }
+            }
         }
     }
 
@@ -322,6 +393,17 @@ impl Head<'_> {
             }
         }
     }
+}
+
+/// Whether workflows of a namespace can be paused; `None` if the server does not say.
+async fn allows_pause(ui: &Ui, namespace: &str) -> Option<bool> {
+    let request = DescribeNamespaceRequest {
+        namespace: namespace.to_owned(),
+        ..Default::default()
+    };
+    let described =
+        if_answered(with_timeout(ui.api.workflows().describe_namespace(request))).await?;
+    Some(described.namespace_info?.capabilities?.workflow_pause)
 }
 
 fn fact(name: &str, value: &Markup) -> Markup {

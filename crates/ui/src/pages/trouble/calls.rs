@@ -1,0 +1,76 @@
+//! Nexus operations, their cancellations and callbacks whose attempts keep failing.
+
+use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
+use maud::html;
+
+use super::Finding;
+use super::finding::{SHOWN_MAX, failing_badge, times_in_a_row};
+use crate::failure::FailureView;
+use crate::format::time_of;
+use crate::pages::calls::{Call, Purpose};
+
+pub(super) fn of_run(described: &DescribeWorkflowExecutionResponse) -> Vec<Finding> {
+    let operations = Call::of_operations(described);
+    let callbacks = Call::of_callbacks(described);
+
+    // One more than the panel shows lets it say that there are more.
+    operations
+        .iter()
+        .chain(&callbacks)
+        .filter_map(of_call)
+        .take(SHOWN_MAX + 1)
+        .collect()
+}
+
+/// The finding of a call that has failed or is blocked, and will be tried again.
+pub fn of_call(call: &Call<'_>) -> Option<Finding> {
+    if !call.is_stuck() {
+        return None;
+    }
+
+    let (noun, badge, advice) = match call.purpose {
+        Purpose::Start => (
+            "The Nexus operation",
+            failing_badge(call.attempts),
+            "Check the endpoint's handler, and on the Nexus page that a worker polls for it.",
+        ),
+        Purpose::Cancellation => (
+            "The cancellation of the Nexus operation",
+            failing_badge(call.attempts),
+            "Check the endpoint's handler, and on the Nexus page that a worker polls for it.",
+        ),
+        Purpose::Callback => (
+            "The callback to",
+            "Callback failing".to_owned(),
+            "Check that the receiver runs and that the server can reach it. Until then it does not learn the outcome.",
+        ),
+    };
+
+    Some(Finding {
+        badge,
+        is_failure: true,
+        what: html! {
+            (noun) " " span.mono { (call.name) }
+            @if !call.endpoint.is_empty() { " at the endpoint " span.mono { (call.endpoint) } }
+            @if call.failure.is_some() { " has failed " (times_in_a_row(call.attempts)) "." } @else { " is blocked." }
+        },
+        since: html! {
+            @if call.since.is_some() { "It became due " (time_of(call.since)) ". " }
+            @if call.last_ended.is_some() { "It last failed " (time_of(call.last_ended)) "." }
+        },
+        why: html! {
+            @if let Some(failure) = call.failure { (FailureView::of(failure).markup_with_type()) }
+            @if !call.blocked_reason.is_empty() { (call.blocked_reason) " Several calls in a row to this destination have failed." }
+        },
+        next: html! {
+            @if !call.blocked_reason.is_empty() {
+                "It is tried once the circuit breaker lets it through. That tests the destination at least once a minute."
+            } @else if call.next.is_some() {
+                "The next attempt is due " (time_of(call.next)) "."
+            } @else {
+                "The next attempt is under way."
+            }
+        },
+        advice: html! { (advice) },
+    })
+}
