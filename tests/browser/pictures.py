@@ -2,11 +2,13 @@
 
     tests/venv python tests/browser/pictures.py [DIRECTORY]
 
-It knows which pages are shown at which size. The directory is docs/using/ui if none is given.
+It knows which pages are shown at which size. Without a directory, those that the manual shows go to docs/using/ui.
+A directory gets all of them: wide and narrow, light and dark.
 """
 
 import asyncio
 import contextlib
+import shutil
 import signal
 import subprocess
 import sys
@@ -17,17 +19,23 @@ from pathlib import Path
 
 sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parent.parent)]
 
+from temporalio.api.common.v1 import Payload
+from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
+from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.client import (Client, Schedule, ScheduleActionStartWorkflow, ScheduleCalendarSpec, ScheduleIntervalSpec,
                                ScheduleRange, ScheduleSpec)
 from temporalio.worker import Worker
 
 from chromium import Chromium
 from guarded import Guarded, guarded
-from shop import ACTIVITIES, QUEUE, WORKFLOWS, Order, Refund, Stocktaking
+from shop import ACTIVITIES, QUEUE, WORKFLOWS, Order, Quote, Refund, Stocktaking
 from support import Server, binary, dev_cluster_port, free_port
 
 DESK = dict(width=1280, height=800)
 PHONE = dict(width=360, height=740, mobile=True)
+MANUAL = Path(__file__).parents[2] / "docs/using/ui.md"
+WHOLE = ("workflow", "stuck-task", "stuck-queue", "stuck-whole")
+"""These pages are drawn to their end, and the others as far as the screen goes."""
 
 
 async def work(client: Client) -> None:
@@ -52,9 +60,17 @@ async def work(client: Client) -> None:
         await late.result()
     except Exception:
         pass
-    await client.start_workflow(Order.run, args=["order-2000", 1000], id="order-2000", task_queue=QUEUE)
+    await client.start_workflow(Order.run, args=["order-2000", 1000], id="order-2000", task_queue=QUEUE,
+                                static_summary="Two boxes of tea for **Ada**")
+    await client.start_workflow(Quote.run, {}, id="quote-31", task_queue=QUEUE,
+                                static_details="Asked for by phone.\n\n- see [the ticket](https://tickets.example/31)\n- answer by *Friday*")
+    target = EndpointTarget(worker=EndpointTarget.Worker(namespace="default", task_queue="billing"))
+    description = Payload(metadata={"encoding": b"json/plain"}, data=b'"Charges a card **once** for each `order_id`."')
+    await client.operator_service.create_nexus_endpoint(CreateNexusEndpointRequest(spec=EndpointSpec(name="billing", target=target, description=description)))
+    await client.create_nexus_client("Billing", "billing").start_operation("charge", "order-2000", id="charge-2000")
     await client.start_workflow(Order.run, args=["order-2001", 0, True], id="order-2001", task_queue=QUEUE)
-    await asyncio.sleep(2.5)
+    # By then the stuck order has failed five times, and waits half a minute for its next attempt.
+    await asyncio.sleep(19)
 
 
 def draw(browser: Chromium, ui: str, into: Path) -> None:
@@ -63,6 +79,11 @@ def draw(browser: Chromium, ui: str, into: Path) -> None:
         "workflows": f"{ui}/namespaces/default/workflows",
         "workflow": order,
         "stuck": f"{ui}/namespaces/default/workflows/order-2000",
+        "stuck-whole": f"{ui}/namespaces/default/workflows/order-2000",
+        "stuck-task": f"{ui}/namespaces/default/workflows/quote-31",
+        "stuck-queue": f"{ui}/namespaces/default/workflows/invoice-2026-11",
+        "nexus": f"{ui}/nexus",
+        "operations": f"{ui}/namespaces/default/nexus-operations",
         "error": f"{ui}/namespaces/default/workflows?query=" + urllib.parse.quote("WorkflowType = 'Order' XOR a"),
         "schedules": f"{ui}/namespaces/default/schedules",
         "schedule": f"{ui}/namespaces/default/schedules/nightly-stocktaking",
@@ -83,7 +104,12 @@ def draw(browser: Chromium, ui: str, into: Path) -> None:
                 wide = page.js("document.documentElement.scrollWidth")
                 if wide > shape["width"]:
                     print(f"{name} is {wide} wide on {size}")
-                page.screenshot(into / f"{name}-{size}-{colours}.png", whole=name in ("workflow", "stuck"))
+                page.screenshot(into / f"{name}-{size}-{colours}.png", whole=name in WHOLE)
+
+            page.go(pages["workflows"]).click("#rows input[type=checkbox]")
+            page.screenshot(into / f"chosen-{size}-{colours}.png")
+            page.go(pages["operations"]).leaves(lambda page=page: page.click("table.list a"))
+            page.screenshot(into / f"operation-{size}-{colours}.png")
 
 
 @contextlib.contextmanager
@@ -105,7 +131,7 @@ def cluster(scratch: Path):
 def draw_cluster(browser: Chromium, into: Path) -> None:
     with tempfile.TemporaryDirectory() as scratch, cluster(Path(scratch)) as ui:
         for colours in ("light", "dark"):
-            page = browser.page(width=1280, height=505, dark=colours == "dark")
+            page = browser.page(width=1280, height=525, dark=colours == "dark")
             page.go(f"{ui}/cluster").until("document.querySelectorAll('.map .leads').length >= 17")
             page.screenshot(into / f"cluster-desk-{colours}.png")
 
@@ -132,7 +158,8 @@ async def main(into: Path) -> None:
     into.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
         port = free_port()
-        with Server("--ui-port", str(port), data_dir=Path(scratch) / "data", log=Path(scratch) / "log", headless=False) as server:
+        flags = ("--ui-port", str(port), "--dynamic-config-value", "nexusoperation.enableStandalone=true")
+        with Server(*flags, data_dir=Path(scratch) / "data", log=Path(scratch) / "log", headless=False) as server:
             client = await Client.connect(server.address)
             async with Worker(client, task_queue=QUEUE, workflows=WORKFLOWS, activities=ACTIVITIES):
                 await work(client)
@@ -146,5 +173,16 @@ async def main(into: Path) -> None:
         await asyncio.to_thread(draw_logins, browser, site, path, into)
 
 
+def renew_manual() -> None:
+    with tempfile.TemporaryDirectory() as scratch:
+        asyncio.run(main(Path(scratch)))
+        for picture in Path(scratch).iterdir():
+            if f"ui/{picture.name}" in MANUAL.read_text():
+                shutil.copy(picture, MANUAL.parent / "ui")
+
+
 if __name__ == "__main__":
-    asyncio.run(main(Path(sys.argv[1] if len(sys.argv) > 1 else "docs/using/ui")))
+    if len(sys.argv) > 1:
+        asyncio.run(main(Path(sys.argv[1])))
+    else:
+        renew_manual()

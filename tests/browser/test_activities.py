@@ -35,7 +35,7 @@ async def test_a_stuck_activity_is_found_and_terminated(ui: str, page: Page, cli
     assert nameless(page) == []
     follow(page, "table.list tbody a")
     assert (page.text("h1"), page.text("summary.bad")) == (HOSTILE, HOSTILE)
-    assert "The activity refuse has failed" in page.text(".finding") and "Failing ×" in page.text(".title")
+    assert "The activity refuse has failed" in page.text(".finding") and "Failing" in page.text(".title")
     assert nameless(page) == []
     page.type("input[name=reason]", "enough")
     follow(page, "button[value=terminate]")

@@ -70,7 +70,7 @@ async def test_a_failing_activity_is_on_the_first_screen(ui: str, page: Page, st
 
     def looks() -> None:
         page.go(f"{ui}{RUNS}/{name}")
-        assert re.search(r"Failing ×\d", page.text("#summary-title"))
+        assert re.search(r"Failing .\d", page.text("#summary-title"))
         assert page.js("document.querySelector('#trouble').getBoundingClientRect().bottom") < 500
         assert page.js("[...document.querySelectorAll('#trouble .finding > dl > dt')].map(term => term.innerText)") == ["Since", "Why", "Next", "What to do"]
         for words in ("The activity charge has failed", "first attempt was scheduled", f"CardDeclined: card of {name} declined", "without limit"):

@@ -5,3 +5,4 @@
 mod grpc;
 mod login;
 mod pages;
+mod trouble;

@@ -76,7 +76,9 @@ impl Group<'_> {
         if subject.status() == WorkflowExecutionStatus::Paused {
             finding.next = html! { "No attempt begins until the workflow is unpaused." };
         }
-        finding.advice = html! { (finding.advice) (links(subject.ui, subject.context, subject.run_ref, activity)) };
+        // The workflow has buttons of the same names just above.
+        let buttons = links(subject.ui, subject.context, subject.run_ref, activity);
+        finding.advice = html! { (finding.advice) div.of-activity { span.muted { "This activity:" } (buttons) } };
         finding
     }
 }
