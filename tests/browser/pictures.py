@@ -22,6 +22,7 @@ sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parent.parent)]
 from temporalio.api.common.v1 import Payload
 from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
+from temporalio.api.workflowservice.v1 import UpdateNamespaceRequest
 from temporalio.client import (Client, Schedule, ScheduleActionStartWorkflow, ScheduleCalendarSpec, ScheduleIntervalSpec,
                                ScheduleRange, ScheduleSpec)
 from temporalio.worker import Worker
@@ -34,12 +35,15 @@ from support import Server, binary, dev_cluster_port, free_port
 DESK = dict(width=1280, height=800)
 PHONE = dict(width=360, height=740, mobile=True)
 MANUAL = Path(__file__).parents[2] / "docs/using/ui.md"
-WHOLE = ("workflow", "stuck-task", "stuck-queue", "stuck-whole")
+WHOLE = ("workflow", "stuck-task", "stuck-queue", "stuck-whole", "namespace")
 """These pages are drawn to their end, and the others as far as the screen goes."""
 
 
 async def work(client: Client) -> None:
     """Enough of every kind, some of it still going on."""
+    rules = {"mainstay.retention.Completed": "1h", "mainstay.retention.Failed.type.Refund": "90d",
+             "mainstay.onClose.taskQueue": "alerts", "mainstay.onClose.statuses": "Failed,TimedOut"}
+    await client.workflow_service.update_namespace(UpdateNamespaceRequest(namespace="default", update_info={"data": rules}))
     orders = [await client.start_workflow(Order.run, args=[f"order-{1040 + n}", (0, 0, 2, 0, 1)[n % 5]], id=f"order-{1040 + n}", task_queue=QUEUE)
               for n in range(14)]
     for n in range(3):
@@ -82,6 +86,7 @@ def draw(browser: Chromium, ui: str, into: Path) -> None:
         "stuck-whole": f"{ui}/namespaces/default/workflows/order-2000",
         "stuck-task": f"{ui}/namespaces/default/workflows/quote-31",
         "stuck-queue": f"{ui}/namespaces/default/workflows/invoice-2026-11",
+        "notice": f"{ui}/namespaces/default/workflows/refund-990",
         "nexus": f"{ui}/nexus",
         "operations": f"{ui}/namespaces/default/nexus-operations",
         "error": f"{ui}/namespaces/default/workflows?query=" + urllib.parse.quote("WorkflowType = 'Order' XOR a"),

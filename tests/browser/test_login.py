@@ -73,7 +73,7 @@ async def test_who_may_only_look_sees_every_page_and_grey_buttons(site: Guarded,
         buttons = tab.js("[...document.querySelectorAll('.actions button')].map(it => [it.innerText, it.disabled, it.title])")
         # A fork only reads this namespace.
         buttons.remove(["Fork", False, ""])
-        assert len(buttons) == 7 and all(off and why == "needs the role write in default" for _, off, why in buttons), buttons
+        assert len(buttons) == 8 and all(off and why == "needs the role write in default" for _, off, why in buttons), buttons
         assert tab.text(".lack") == "Disabled: needs the role write in default."
         assert tab.count("#terminate") == 0, "there is no form behind a grey button"
         below = "/namespaces/default"

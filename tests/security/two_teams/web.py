@@ -32,7 +32,7 @@ PAGES_LEFT_OUT = {
     r".*/events": "a stream without an end, which only says that something has changed",
     r"/assets/.*": "static files",
     r"/(login|logout).*": "the same for every caller; test_login_system.py has the logins",
-    r".*/(cancel|delete|fork|limits|pause|reset|signal|stop|terminate|unpause|update|\{action\})": "takes only a form, and then calls the API",
+    r".*/(cancel|delete|fork|keep|limits|pause|release|reset|signal|stop|terminate|unpause|update|\{action\})": "takes only a form, and then calls the API",
 }
 PAGES_THAT_QUERY = ("/details", "/queries", "/stack")
 """These wait for a worker, which only the workflow `handler` has."""

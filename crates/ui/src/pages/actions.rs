@@ -27,7 +27,7 @@ use crate::shell::{Section, Shell};
 use crate::{Ui, json, payload};
 
 /// The confirmation of each action, by its name in the query parameter `done`.
-const DONE: [(&str, &str); 18] = [
+const DONE: [(&str, &str); 20] = [
     ("start", "The workflow was started."),
     ("signal", "The signal was sent."),
     ("cancel", "Cancellation was requested."),
@@ -39,6 +39,8 @@ const DONE: [(&str, &str); 18] = [
     ),
     ("pause", "The run is paused."),
     ("unpause", "The run is no longer paused."),
+    ("keep", "The run is kept."),
+    ("release", "The run is no longer kept beyond its retention."),
     ("delete", "The run was deleted."),
     ("schedule", "Done."),
     ("schedule-new", "The schedule was created."),
@@ -94,7 +96,7 @@ impl Fields {
 }
 
 /// Redirects to the run's page, which then confirms the action `done`.
-fn redirect_to_run(ui: &Ui, run_ref: &RunRef, done: &str) -> Response {
+pub fn redirect_to_run(ui: &Ui, run_ref: &RunRef, done: &str) -> Response {
     Redirect::to(&(run_ref.address(ui) + &parameters(&[("done", done)]))).into_response()
 }
 

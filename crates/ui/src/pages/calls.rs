@@ -1,5 +1,6 @@
 //! The calls that the server makes and retries for a run: Nexus operations, their cancellations, and callbacks.
 
+use mainstay_api::close_rules::is_notice;
 use mainstay_api::temporal::common::v1::callback::Variant as Callback;
 use mainstay_api::temporal::enums::v1::{
     CallbackState, NexusOperationCancellationState as CancellationState,
@@ -23,6 +24,8 @@ pub enum Purpose {
     Start,
     Cancellation,
     Callback,
+    /// The callback that tells the namespace's target of the run's close.
+    Notice,
 }
 
 /// A call and its attempts so far.
@@ -35,6 +38,8 @@ pub struct Call<'a> {
     pub state: String,
     /// Whether another attempt is to come.
     pub is_pending: bool,
+    /// Whether it is a callback that has failed for good.
+    pub is_given_up: bool,
     /// Why the state does not change.
     pub blocked_reason: &'a str,
     /// How many attempts have ended.
@@ -80,6 +85,7 @@ impl<'a> Call<'a> {
                 "PENDING_NEXUS_OPERATION_STATE_",
             ),
             is_pending: operation.state() != OperationState::Started,
+            is_given_up: false,
             blocked_reason: &operation.blocked_reason,
             attempts: operation.attempt,
             since: operation.scheduled_time.as_ref(),
@@ -135,7 +141,11 @@ impl<'a> Call<'a> {
 
         let state = callback.state();
         Self {
-            purpose: Purpose::Callback,
+            purpose: if is_notice(callback.callback.as_ref()) {
+                Purpose::Notice
+            } else {
+                Purpose::Callback
+            },
             name,
             endpoint: "",
             state: match state {
@@ -146,6 +156,7 @@ impl<'a> Call<'a> {
                 state,
                 CallbackState::Scheduled | CallbackState::BackingOff | CallbackState::Blocked
             ),
+            is_given_up: state == CallbackState::Failed,
             blocked_reason: &callback.blocked_reason,
             attempts: callback.attempt,
             since: closed,
@@ -197,8 +208,10 @@ fn row(call: &Call<'_>) -> Markup {
     html! {
         tr {
             td {
-                @if call.purpose == Purpose::Callback { span.mono { (call.name) } } @else {
-                    b { (call.name) } br; span.muted { "endpoint " span.mono { (call.endpoint) } }
+                @match call.purpose {
+                    Purpose::Start | Purpose::Cancellation => { b { (call.name) } br; span.muted { "endpoint " span.mono { (call.endpoint) } } }
+                    Purpose::Callback => { span.mono { (call.name) } }
+                    Purpose::Notice => { b { "Close notice" } }
                 }
             }
             td.words { (call.state) @if !call.blocked_reason.is_empty() { br; span.muted { (call.blocked_reason) } } }

@@ -5,6 +5,7 @@ mod activities;
 mod archived;
 mod batches;
 mod calls;
+mod close_rules;
 mod cluster;
 mod columns;
 mod deployment_change;
@@ -231,6 +232,14 @@ pub fn routes() -> Vec<Route> {
         (
             "/namespaces/{namespace}/workflows/{workflow}/{run}/unpause",
             post(actions::unpause),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/keep",
+            post(workflow::retention::keep),
+        ),
+        (
+            "/namespaces/{namespace}/workflows/{workflow}/{run}/release",
+            post(workflow::retention::release),
         ),
         (
             "/namespaces/{namespace}/workflows/{workflow}/{run}/delete",

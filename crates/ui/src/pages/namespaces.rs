@@ -1,9 +1,10 @@
-//! Namespaces: the list, and one with its limits and search attributes.
+//! Namespaces: the list, and one with its rules, limits and search attributes.
 
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::response::Response;
+use mainstay_api::close_rules::is_key;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
 use mainstay_api::temporal::operatorservice::v1::ListSearchAttributesRequest;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -12,6 +13,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 };
 use maud::{Markup, html};
 
+use super::close_rules;
 use crate::Ui;
 use crate::api::with_timeout;
 use crate::context::RequestContext;
@@ -101,6 +103,7 @@ pub async fn page(
         namespace: &namespace,
     };
     let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
+    let rules = close_rules::sections(&ui, &links, &info.data, &retention(&described)).await;
     let info_json = json::of(
         "temporal.api.namespace.v1.NamespaceInfo",
         &prost::Message::encode_to_vec(&info),
@@ -122,9 +125,11 @@ pub async fn page(
                 (fact("Id", html! { span.mono { (info.id) } }))
                 @if !info.description.is_empty() { (fact("Description", html! { (info.description) })) }
                 @if !info.owner_email.is_empty() { (fact("Owner", html! { (info.owner_email) })) }
-                @for (name, value) in &info.data { (fact(name, html! { (value) })) }
+                // The rules have sections of their own, and one of their keys holds a secret.
+                @for (name, value) in info.data.iter().filter(|(name, _)| !is_key(name)) { (fact(name, html! { (value) })) }
             }
         }
+        (rules)
         div.columns {
             section {
                 h2 { "Search attributes" }

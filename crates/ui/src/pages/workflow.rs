@@ -41,6 +41,7 @@ pub mod document;
 mod event_list;
 mod head;
 pub mod metadata;
+pub mod retention;
 
 pub use archived::FoundRun;
 use event_list::EventList;

@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use mainstay_api::close_rules;
 use mainstay_api::temporal::operatorservice::v1::ListSearchAttributesRequest;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -40,7 +41,7 @@ const COUNTS_TIMEOUT: Duration = Duration::from_millis(80);
 const STATUS_FIELD: &str = "ExecutionStatus";
 
 /// The predefined views, each with its name and its filter.
-const VIEWS: [(&str, &str); 7] = [
+const VIEWS: [(&str, &str); 10] = [
     ("All", ""),
     ("Running", "ExecutionStatus = 'Running'"),
     ("Stuck on an activity", super::STUCK_FILTER),
@@ -54,6 +55,9 @@ const VIEWS: [(&str, &str); 7] = [
     ),
     ("Without a parent", "ParentWorkflowId IS NULL"),
     ("Started by schedules", "TemporalScheduledById IS NOT NULL"),
+    ("Close notice pending", close_rules::PENDING_FILTER),
+    ("Close notice given up", close_rules::GIVEN_UP_FILTER),
+    ("Kept", close_rules::KEPT_FILTER),
 ];
 
 /// The query parameters of the page's address.

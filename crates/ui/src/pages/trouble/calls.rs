@@ -1,4 +1,4 @@
-//! Nexus operations, their cancellations and callbacks whose attempts keep failing.
+//! Nexus operations, their cancellations, callbacks and close notices whose attempts keep failing.
 
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
 use maud::html;
@@ -8,6 +8,10 @@ use super::finding::{SHOWN_MAX, failing_badge, times_in_a_row};
 use crate::failure::FailureView;
 use crate::format::time_of;
 use crate::pages::calls::{Call, Purpose};
+
+const CHECK_HANDLER: &str =
+    "Check the endpoint's handler, and on the Nexus page that a worker polls for it.";
+const CHECK_RECEIVER: &str = "Check that the receiver runs and that the server can reach it. Until then it does not learn the outcome.";
 
 pub(super) fn of_run(described: &DescribeWorkflowExecutionResponse) -> Vec<Finding> {
     let operations = Call::of_operations(described);
@@ -22,27 +26,38 @@ pub(super) fn of_run(described: &DescribeWorkflowExecutionResponse) -> Vec<Findi
         .collect()
 }
 
-/// The finding of a call that has failed or is blocked, and will be tried again.
+/// The finding of a call that has failed or is blocked and will be tried again, or of a notice that was given up.
 pub fn of_call(call: &Call<'_>) -> Option<Finding> {
+    // Other callbacks are often refused for a good reason, such as a caller that no longer waits.
+    if call.purpose == Purpose::Notice && call.is_given_up {
+        return Some(given_up(call));
+    }
     if !call.is_stuck() {
         return None;
     }
 
-    let (noun, badge, advice) = match call.purpose {
+    let operation =
+        html! { span.mono { (call.name) } " at the endpoint " span.mono { (call.endpoint) } };
+    let (subject, badge, advice) = match call.purpose {
         Purpose::Start => (
-            "The Nexus operation",
+            html! { "The Nexus operation " (operation) },
             failing_badge(call.attempts),
-            "Check the endpoint's handler, and on the Nexus page that a worker polls for it.",
+            CHECK_HANDLER,
         ),
         Purpose::Cancellation => (
-            "The cancellation of the Nexus operation",
+            html! { "The cancellation of the Nexus operation " (operation) },
             failing_badge(call.attempts),
-            "Check the endpoint's handler, and on the Nexus page that a worker polls for it.",
+            CHECK_HANDLER,
         ),
         Purpose::Callback => (
-            "The callback to",
+            html! { "The callback to " span.mono { (call.name) } },
             "Callback failing".to_owned(),
-            "Check that the receiver runs and that the server can reach it. Until then it does not learn the outcome.",
+            CHECK_RECEIVER,
+        ),
+        Purpose::Notice => (
+            html! { "The notice of this run's close" },
+            "Notice failing".to_owned(),
+            CHECK_RECEIVER,
         ),
     };
 
@@ -50,9 +65,7 @@ pub fn of_call(call: &Call<'_>) -> Option<Finding> {
         badge,
         is_failure: true,
         what: html! {
-            (noun) " " span.mono { (call.name) }
-            @if !call.endpoint.is_empty() { " at the endpoint " span.mono { (call.endpoint) } }
-            @if call.failure.is_some() { " has failed " (times_in_a_row(call.attempts)) "." } @else { " is blocked." }
+            (subject) @if call.failure.is_some() { " has failed " (times_in_a_row(call.attempts)) "." } @else { " is blocked." }
         },
         since: html! {
             @if call.since.is_some() { "It became due " (time_of(call.since)) ". " }
@@ -73,4 +86,16 @@ pub fn of_call(call: &Call<'_>) -> Option<Finding> {
         },
         advice: html! { (advice) },
     })
+}
+
+fn given_up(notice: &Call<'_>) -> Finding {
+    Finding {
+        badge: "Notice given up".into(),
+        is_failure: true,
+        what: html! { "The notice of this run's close was given up." },
+        since: html! { "It became due " (time_of(notice.since)) "." },
+        why: html! { @if let Some(failure) = notice.failure { (FailureView::of(failure).markup_with_type()) } },
+        next: html! { "It is not tried again." },
+        advice: html! { "Tell the receiver in another way. The list of workflows has a view of all runs whose notice was given up." },
+    }
 }

@@ -1,5 +1,6 @@
 //! The parts that all tabs of a run share: title, trouble, summary, tab bar, and the buttons and dialogs of its actions.
 
+use mainstay_api::admin::RunRetention;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::{
     DescribeNamespaceRequest, DescribeWorkflowExecutionResponse,
@@ -7,7 +8,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{FoundRun, RunRef, is_open};
+use super::{FoundRun, RunRef, is_open, retention};
 use crate::api::{if_answered, with_timeout};
 use crate::context::RequestContext;
 use crate::events::Page;
@@ -20,7 +21,7 @@ use crate::rights::{MissingRole, note};
 use crate::{Ui, payload};
 
 /// The gRPC method that each action calls, which decides the role that it needs.
-const METHODS: [(&str, &str); 8] = [
+const METHODS: [(&str, &str); 10] = [
     ("signal", "SignalWorkflowExecution"),
     ("update", "UpdateWorkflowExecution"),
     ("cancel", "RequestCancelWorkflowExecution"),
@@ -28,6 +29,8 @@ const METHODS: [(&str, &str); 8] = [
     ("pause", "PauseWorkflowExecution"),
     ("unpause", "UnpauseWorkflowExecution"),
     ("reset", "ResetWorkflowExecution"),
+    ("keep", "KeepRun"),
+    ("release", "KeepRun"),
     ("delete", "DeleteWorkflowExecution"),
 ];
 
@@ -43,6 +46,8 @@ pub struct Head<'a> {
     pub findings: Vec<Finding>,
     /// Whether the namespace is known to refuse pauses of workflows.
     is_pause_off: bool,
+    /// When the run is deleted; `None` if the server does not say.
+    retention: Option<RunRetention>,
 }
 
 impl<'a> Head<'a> {
@@ -61,6 +66,7 @@ impl<'a> Head<'a> {
             is_archived: found.is_archived,
             findings: Vec::new(),
             is_pause_off: false,
+            retention: None,
         };
         if found.is_archived {
             return head;
@@ -73,6 +79,7 @@ impl<'a> Head<'a> {
             described: &found.described,
         };
         head.findings = Box::pin(subject.findings()).await;
+        head.retention = if_answered(retention::fetch(ui, run_ref)).await;
         if head.can_be_paused() {
             head.is_pause_off = allows_pause(ui, &run_ref.namespace).await == Some(false);
         }
@@ -143,6 +150,12 @@ impl<'a> Head<'a> {
             && self.is_running()
     }
 
+    fn is_kept(&self) -> bool {
+        self.retention
+            .as_ref()
+            .is_some_and(|retention| retention.kept_until_time.is_some())
+    }
+
     fn can_be_paused(&self) -> bool {
         self.is_running() && !self.is_paused()
     }
@@ -182,6 +195,8 @@ impl<'a> Head<'a> {
                 @if self.can_be_paused() { (button("pause", "Pause", "")) }
                 @if self.is_paused() { (button("unpause", "Unpause", "")) }
                 (button("reset", "Reset", "")) (button("fork", "Fork", ""))
+                @if self.retention.is_some() { (button("keep", "Keep", "")) }
+                @if self.is_kept() { (button("release", "Release", "")) }
                 (button("delete", "Delete", "danger"))
             }
             (note(&missing_roles))
@@ -224,6 +239,7 @@ impl<'a> Head<'a> {
                 (fact("Started", &time_of(info.start_time.as_ref())))
                 @if info.close_time.is_some() { (fact("Closed", &time_of(info.close_time.as_ref()))) }
                 (fact("Duration", &html! { (span(ended - started)) @if info.close_time.is_none() { span.muted { " so far" } } }))
+                @if let Some(run_retention) = &self.retention { (retention::facts(run_retention)) }
                 (fact("History", &html! { (count(info.history_length)) " events, " (bytes(info.history_size_bytes)) }))
                 @if let Some(parent) = &info.parent_execution { (fact("Parent", &workflow_link(parent))) }
                 @if let Some(root) = &root { (fact("Root", &workflow_link(root))) }
@@ -338,6 +354,15 @@ impl<'a> Head<'a> {
             }, "Fork"))
             @if self.can_be_paused() { (self.pause_dialog()) }
             @if self.is_paused() { (self.dialog("unpause", "Unpause?", "Workers get its tasks and activities again.", html! {}, "Unpause")) }
+            @if self.retention.is_some() {
+                (self.dialog("keep", "Keep this run?", "Retention does not delete it during this time, which counts from now.", html! {
+                    label { "Keep for" input name="duration" autocomplete="off" placeholder="90d, or empty: until it is released"; }
+                }, "Keep"))
+            }
+            @if self.is_kept() {
+                (self.dialog("release", "Release this run?",
+                    "Its retention applies again. If that has passed, the run is deleted at once.", html! {}, "Release"))
+            }
             (self.dialog("delete", "Delete this run?", "The run, its history and its visibility record are deleted permanently.", html! {}, "Delete"))
         }
     }
@@ -371,7 +396,7 @@ impl<'a> Head<'a> {
         fields: Markup,
         button: &str,
     ) -> Markup {
-        let is_dangerous = matches!(action, "terminate" | "delete");
+        let is_dangerous = matches!(action, "terminate" | "release" | "delete");
         let is_possible = !self.is_archived || action == "fork";
         if !is_possible || self.missing_role(action).is_some() {
             return html! {};
