@@ -97,6 +97,9 @@ impl Declaration {
             parse_lost_worker_timeout(&record.data)?.unwrap_or_default();
         // The cluster's level is not known yet. The node holds a key back until the level allows it.
         validate::search_attributes::filter_rules(&record.data, features::NEWEST)?;
+        // The allowlist may change while a server runs, so a URL is held to it only when a notice is sent.
+        validate::close_rules::entry(key, value)?;
+        validate::close_rules::one_target(&record.data)?;
         check_size(&record)?;
 
         self.0 = record;

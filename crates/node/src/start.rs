@@ -27,7 +27,7 @@ use crate::entities::speculative_tasks;
 use crate::evidence::Evidence;
 use crate::group_opener::GroupOpener;
 use crate::groups;
-use crate::jobs::{batches, delete_namespace, drainage, namespace_holds};
+use crate::jobs::{batches, delete_namespace, drainage, namespace_holds, notice_backlog};
 use crate::leader::{cache_check, discards, loader, outbox, takeover, timers};
 use crate::metadata::{access, declared};
 use crate::nexus::outbound;
@@ -425,6 +425,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
     R::spawn_supervised("nexus calls", outbound::run(node.clone()));
     R::spawn_supervised("namespace holds", namespace_holds::run(node.clone()));
     R::spawn_supervised("namespace deletion", delete_namespace::run(node.clone()));
+    R::spawn_supervised("notice backlog", notice_backlog::run(node.clone()));
     R::spawn_supervised("version drainage", drainage::run(node.clone()));
     R::spawn_supervised(
         "index of lists",

@@ -1165,6 +1165,20 @@ pub const METRICS: &[Metric] = &[
         "1 while a task queue is paused.",
     ),
     metric(
+        "mainstay_close_notices",
+        Kind::Gauge,
+        &["namespace", "state"],
+        When::Once,
+        "Runs whose close notice is pending, late (still pending after 10 minutes) or given up. The leader of the metadata group reports it.",
+    ),
+    metric(
+        "mainstay_close_notices_given_up_total",
+        Kind::Counter,
+        &["namespace"],
+        When::Once,
+        "Close notices that will never reach their target.",
+    ),
+    metric(
         "mainstay_rocksdb_blob_bytes",
         Kind::Gauge,
         ROCKSDB_LABELS,

@@ -6,6 +6,7 @@
 mod support;
 
 mod bounded;
+mod close_rules;
 mod golden;
 mod ids;
 mod imports;

@@ -101,10 +101,10 @@ impl Check<'_> {
             );
         }
         for callback in record.callbacks {
-            let attempts = callback.attempts.unwrap_or_default();
+            let attempts = callback.attempts.clone().unwrap_or_default();
             self.own_task(
                 Kind::Callback,
-                mainstay_engine::outbound::destination(callback.callback.as_ref()),
+                mainstay_engine::outbound::destination(&callback),
                 &attempts,
             );
             if attempts.state() == State::BackingOff {

@@ -215,7 +215,7 @@ impl Check<'_> {
             ));
             self.own_task(
                 task_row::Kind::Callback,
-                mainstay_engine::outbound::destination(callback.callback.as_ref()),
+                mainstay_engine::outbound::destination(callback),
                 &attempts,
             );
             if attempts.state() == State::BackingOff {

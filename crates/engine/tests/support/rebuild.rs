@@ -756,6 +756,7 @@ impl Owned<'_> {
             (Kind::RunTimeout, r.run_timer_ns),
             (Kind::FirstTaskBackoff, r.backoff_timer_ns),
             (Kind::Retention, r.retention_timer_ns),
+            (Kind::Callback, mainstay_engine::give_up_ns(r)),
             (
                 Kind::FastForward,
                 r.clock.as_ref().map_or(0, |clock| clock.timer_ns),

@@ -5,7 +5,9 @@ use mainstay_api::admin::{
     GetMigrationRequest, GetMigrationResponse, ImportCopyRequest, ImportCopyResponse,
     MigrationLimits, PutMigrationRequest, PutMigrationResponse,
 };
-use mainstay_api::log::{ImportCopy, MissedRun, ScheduleCopy, command::Op, import_copy::Change};
+use mainstay_api::log::{
+    ImportCopy, KeepRun, MissedRun, ScheduleCopy, command::Op, import_copy::Change,
+};
 use mainstay_api::record::migration_record::Phase;
 use mainstay_api::record::{MigrationRecord, NamespaceRecord, ScheduledBy};
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution};
@@ -201,7 +203,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 }
                 self.mark_untrusted_tokens(caller, &mut run.events);
             }
-            Some(Change::RemovedRunId(id)) => {
+            Some(Change::RemovedRunId(id) | Change::KeptRun(KeepRun { run_id: id, .. })) => {
                 validate::workflow_id(&entity, blobs.existing_id_length())?;
                 validate::run_id(id)?;
             }

@@ -10,6 +10,7 @@ mod imported_tokens;
 mod keys;
 mod login_links;
 mod migration;
+mod retention;
 mod suspensions;
 mod task_queue_limits;
 
@@ -268,11 +269,13 @@ register! {
     get_cluster_status(GetClusterStatusRequest) -> GetClusterStatusResponse,
     get_migration(GetMigrationRequest) -> GetMigrationResponse,
     get_nexus_callers(GetNexusCallersRequest) -> GetNexusCallersResponse,
+    get_run_retention(GetRunRetentionRequest) -> RunRetention,
     get_suspensions(GetSuspensionsRequest) -> GetSuspensionsResponse,
     get_task_queue_limits(GetTaskQueueLimitsRequest) -> TaskQueueLimits,
     list_task_queue_limits(ListTaskQueueLimitsRequest) -> ListTaskQueueLimitsResponse,
     import_copy(ImportCopyRequest) -> ImportCopyResponse,
     import_workflow(ImportWorkflowRequest) -> ImportWorkflowResponse,
+    keep_run(KeepRunRequest) -> KeepRunResponse,
     list_callable_nexus_endpoints(ListCallableNexusEndpointsRequest) -> ListCallableNexusEndpointsResponse,
     list_keys(ListKeysRequest) -> ListKeysResponse,
     move_shard(MoveShardRequest) -> MoveShardResponse,

@@ -22,9 +22,10 @@ const LONG_RUNNING: [&str; 10] = [
 const DIAGNOSTIC: [&str; 3] = ["CheckCluster", "GetClusterStatus", "ListClusters"];
 /// Name prefixes of workers' responses. They are charged to rate limits but never rejected: the work is already done.
 const WORKER_RESPONSES: [&str; 3] = ["Respond", "Record", "ShutdownWorker"];
-/// Name prefixes of methods that end something or change many workflows.
-const DESTRUCTIVE: [&str; 5] = [
+/// Name prefixes of methods that end something or change many workflows. The release of a kept run may delete it.
+const DESTRUCTIVE: [&str; 6] = [
     "Delete",
+    "KeepRun",
     "ResetWorkflowExecution",
     "StartBatchOperation",
     "StopBatchOperation",

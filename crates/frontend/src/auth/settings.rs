@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mainstay_access::audit::AuditValues;
+use mainstay_api::close_rules::{self, NOTICE_PREFIX, RETENTION_PREFIX, SECRET, URL};
 use mainstay_api::log::change_deployment::Change;
 use mainstay_api::log::{ChangeDeployment, DeploymentChanged};
 use mainstay_api::record::{ArchivalRecord, ArchiveRecord, NamespaceRecord};
@@ -64,6 +65,14 @@ pub(super) fn of_namespace(namespace: &NamespaceRecord, other: &NamespaceRecord)
         ("search_attributes", list_text(attributes)),
         ("workflow_rules", list_text(rules)),
         ("bad_binaries", list_text(bad_binaries)),
+        (
+            "close_notices",
+            close_rules_text(namespace, other, NOTICE_PREFIX),
+        ),
+        (
+            "retention_rules",
+            close_rules_text(namespace, other, RETENTION_PREFIX),
+        ),
     ]);
     if let Some(departure) = namespace.departure() {
         let phase = enum_text(departure.phase().as_str_name(), "PHASE_");
@@ -71,6 +80,23 @@ pub(super) fn of_namespace(namespace: &NamespaceRecord, other: &NamespaceRecord)
     }
     values.extend(of_changed_queue(namespace, other));
     values
+}
+
+/// The rules under a prefix of the data that `other` lacks or has with another value. The secret shows only among the changed keys.
+fn close_rules_text(namespace: &NamespaceRecord, other: &NamespaceRecord, prefix: &str) -> String {
+    let rules = close_rules::entries(&namespace.data, prefix)
+        .filter(|(key, value)| {
+            let is_changed = close_rules::value(&other.data, key) != Some(*value);
+            is_changed && !value.is_empty() && *key != SECRET
+        })
+        .map(|(key, value)| {
+            let name = key.strip_prefix(prefix).unwrap_or(key);
+            match key {
+                URL => format!("{name}={}", mainstay_nexus::redact::url(value)),
+                _ => format!("{name}={value}"),
+            }
+        });
+    list_text(rules)
 }
 
 /// The keys of a namespace's data that are new or have another value. The values are the user's, and may be secret.

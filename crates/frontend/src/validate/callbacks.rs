@@ -10,7 +10,7 @@ use mainstay_node::Service;
 use prost::Message;
 
 use crate::status::{CallResult, invalid};
-use crate::validate::{at_most, sizes};
+use crate::validate::{at_most, required, sizes, task_queue};
 
 /// Checks the callbacks and links of a workflow's start. Header keys become lower case, and a link
 /// that a callback also has is removed from the request's links.
@@ -91,11 +91,15 @@ fn normalise_one(
     namespace_id: &str,
     service: &impl Service,
 ) -> CallResult<()> {
-    let Some(callback::Variant::Nexus(nexus)) = &mut callback.variant else {
-        return Err(Error::Unimplemented(
-            "unknown callback variant: only Nexus callbacks are supported".into(),
-        )
-        .into());
+    let nexus = match &mut callback.variant {
+        Some(callback::Variant::Nexus(nexus)) => nexus,
+        Some(callback::Variant::NexusHandler(handler)) => {
+            return nexus_handler(handler, service.feature_level());
+        }
+        Some(callback::Variant::Internal(_)) | None => {
+            let text = "unknown callback variant: only Nexus callbacks are supported";
+            return Err(Error::Unimplemented(text.into()).into());
+        }
     };
 
     service
@@ -118,6 +122,21 @@ fn normalise_one(
         .into_iter()
         .map(|(key, value)| (key.to_ascii_lowercase(), value))
         .collect();
+    Ok(())
+}
+
+/// Checks a callback that goes to a worker of its own namespace. Its `source_context` counts towards the size of all callbacks.
+fn nexus_handler(handler: &callback::NexusHandler, level: u32) -> CallResult<()> {
+    required("nexus_handler.task_queue_name", &handler.task_queue_name)?;
+    task_queue::target_name(&handler.task_queue_name)?;
+    required("nexus_handler.service", &handler.service)?;
+    required("nexus_handler.operation", &handler.operation)?;
+
+    if level < features::HANDLER_CALLBACKS {
+        let text =
+            "callbacks to a Nexus handler are available once all nodes of the cluster are upgraded";
+        return Err(Error::FailedPrecondition(text.into()).into());
+    }
     Ok(())
 }
 

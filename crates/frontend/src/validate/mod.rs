@@ -6,6 +6,7 @@
 pub(crate) mod activity_options;
 pub(crate) mod batch;
 pub(crate) mod callbacks;
+pub(crate) mod close_rules;
 pub(crate) mod deployment;
 pub(crate) mod endpoint;
 pub(crate) mod message_size;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mainstay_api::close_rules::mentions_rules;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::{ArchivalState, NamespaceState, ReplicationState};
 use mainstay_api::temporal::namespace::v1::{
@@ -21,13 +22,13 @@ use mainstay_base::limits::{LIST_PAGE_SIZE_MAX, NAMESPACE_SIZE_MAX};
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{Knob, RunId, Timestamp};
 use mainstay_engine::Error;
-use mainstay_node::namespace_record::{LOST_WORKER_TIMEOUT, user_data_size};
+use mainstay_node::namespace_record::{LOST_WORKER_TIMEOUT, ensure_notice_secret, user_data_size};
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 use mainstay_visibility::parse_duration;
 use prost_types::Duration;
 
-use super::{Call, Frontend, archival};
+use super::{Call, Frontend, archival, redaction};
 use crate::operator::{aliases, update_aliases};
 use crate::status::{CallResult, invalid};
 use crate::validate::{self};
@@ -111,6 +112,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ..base
         };
         check_size(&record)?;
+        validate::close_rules::change(&BTreeMap::new(), &record.data, &record.id, &self.service)?;
 
         let stored = self.service.put_namespace(record).await?;
         self.audit_namespace_change(None, &stored);
@@ -122,7 +124,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<DescribeNamespaceRequest>,
     ) -> CallResult<DescribeNamespaceResponse> {
-        let request = call.request;
+        let request = &call.request;
         let (namespace, name_or_id) = match (request.namespace.as_str(), request.id.as_str()) {
             ("", "") => return Err(invalid("Namespace not set on request.")),
             ("", id) => (self.namespace_with_id(id), id),
@@ -135,7 +137,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         let namespace = namespace.ok_or_else(|| self.service.no_namespace(name_or_id))?;
 
-        let mut described = self.describe(&namespace);
+        let mut described = self.describe_for(&call, &namespace);
         // Some releases of SDKs must not be told that the server ends the polls of a worker that shuts down.
         if let Some(capabilities) = described
             .namespace_info
@@ -153,7 +155,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<ListNamespacesRequest>,
     ) -> CallResult<ListNamespacesResponse> {
-        let request = call.request;
+        let request = &call.request;
         let includes_deleted = request
             .namespace_filter
             .is_some_and(|filter| filter.include_deleted);
@@ -185,7 +187,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         let namespaces = listed
             .iter()
-            .map(|namespace| self.describe(namespace))
+            .map(|namespace| self.describe_for(&call, namespace))
             .collect();
         Ok(ListNamespacesResponse {
             namespaces,
@@ -215,7 +217,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             if let Some(timeout_ns) = lost_worker_timeout_ns {
                 record.lost_worker_timeout_ns = timeout_ns;
             }
+            if let Some(info) = &request.update_info {
+                validate::close_rules::change(&record.data, &info.data, &record.id, &self.service)?;
+            }
             update(record, &request, R::wall_clock(), self.retention_min_ns())?;
+            ensure_notice_secret::<R>(record, self.service.feature_level());
 
             let Some(config) = &request.config else {
                 return Ok(());
@@ -236,8 +242,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
 
         let stored = self.change_namespace(&request.namespace, change).await?;
-        if stored.archival() == ArchivalState::Enabled {
-            // From the response on, no leader may delete a run that is not in archival yet.
+        let sets_rules = request
+            .update_info
+            .as_ref()
+            .is_some_and(|info| mentions_rules(&info.data));
+        if stored.archival() == ArchivalState::Enabled || sets_rules {
+            // From the response on, no leader may delete a run that is not in archival yet, or close one by an old rule.
             self.service
                 .put_namespace_into_shards(stored.clone())
                 .await?;
@@ -596,6 +606,21 @@ fn update_info(record: &mut NamespaceRecord, info: &UpdateNamespaceInfo) -> Call
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// The description of a namespace, without the secrets that the caller may not see.
+    fn describe_for<T>(
+        &self,
+        call: &Call<T>,
+        namespace: &NamespaceRecord,
+    ) -> DescribeNamespaceResponse {
+        let mut described = self.describe(namespace);
+        if let Some(info) = &mut described.namespace_info
+            && !call.is_admin_in(&namespace.name)
+        {
+            redaction::namespace_data(&mut info.data);
+        }
+        described
+    }
+
     /// The description of a namespace, with the capabilities and limits that hold in it.
     fn describe(&self, namespace: &NamespaceRecord) -> DescribeNamespaceResponse {
         let switches = self.switches(namespace);

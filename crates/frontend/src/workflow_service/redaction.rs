@@ -3,10 +3,13 @@
 //!
 //! Workers see everything: they get the same headers with their tasks. `tests/security/test_two_teams.py` plants a secret
 //! in each such field, and fails if a reader finds one.
+//!
+//! The secrets of close notices are hidden from workers too. Only an admin of the namespace sees them.
 
 use bytes::Bytes;
 use mainstay_access::Rights;
 use mainstay_api::RawHistory;
+use mainstay_api::close_rules::{Data, SECRET, URL};
 use mainstay_api::temporal::common::v1::{Callback, callback};
 use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::failure::v1::Failure;
@@ -46,6 +49,23 @@ impl<T> Call<T> {
         self.caller
             .as_ref()
             .is_some_and(|caller| !caller.rights_in(namespace).intersects(Rights::WORK))
+    }
+
+    /// Whether the caller may change this namespace, and so could replace its secrets anyway.
+    pub(super) fn is_admin_in(&self, namespace: &str) -> bool {
+        self.caller
+            .as_ref()
+            .is_none_or(|caller| caller.rights_in(namespace).intersects(Rights::ADMIN))
+    }
+}
+
+/// Redacts what in a namespace's data would let a caller forge a close notice.
+pub(super) fn namespace_data(data: &mut Data) {
+    if let Some(url) = data.get_mut(URL) {
+        *url = redact::url(url);
+    }
+    if let Some(secret) = data.get_mut(SECRET).filter(|secret| !secret.is_empty()) {
+        redact::REDACTED.clone_into(secret);
     }
 }
 

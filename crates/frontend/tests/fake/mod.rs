@@ -11,6 +11,7 @@ use std::time::Duration;
 use mainstay_access::ApiKey;
 use mainstay_api::admin::{
     GetClusterStatusResponse, NodeStatus, ReleaseClusterRequest, ReleaseClusterResponse,
+    RunRetention,
 };
 use mainstay_api::log::put_access::Row;
 use mainstay_api::log::{
@@ -557,6 +558,17 @@ impl Service for Fake {
         _: WorkflowExecution,
     ) -> Result<api::DescribeWorkflowExecutionResponse, Error> {
         Ok(Default::default())
+    }
+
+    async fn run_retention(
+        &self,
+        _: Namespace,
+        _: WorkflowExecution,
+    ) -> Result<RunRetention, Error> {
+        Ok(RunRetention {
+            run_id: RUN.into(),
+            ..RunRetention::default()
+        })
     }
 
     async fn list(

@@ -21,6 +21,7 @@ use crate::backup::write_barrier::BarrierCall;
 use crate::cluster::alarms;
 use crate::cluster::splits::verify;
 use crate::entities::calls::queries::AnswerQuery;
+use crate::entities::calls::runs::ReadRetention;
 use crate::entities::calls::schedules::DescribeSchedule;
 use crate::jobs::batches::operations::FindResetPoint;
 use crate::jobs::describe_batch::DescribeBatch;
@@ -79,6 +80,7 @@ pub(crate) fn answer<R: Runtime>(
         C::UpdateWithStart(request) => lead(node, attempt, request),
         C::History(request) => lead(node, attempt, request),
         C::Describe(request) => lead(node, attempt, request),
+        C::ReadRetention(request) => lead(node, attempt, ReadRetention(request)),
         C::DescribeSchedule(named) => lead(node, attempt, DescribeSchedule(named)),
         C::ScheduleTimes(request) => lead(node, attempt, request),
         C::DescribeBatch(named) => lead(node, attempt, DescribeBatch(named)),
@@ -159,6 +161,7 @@ pub(crate) fn is_known_at(newest: u32, call: &call::Call) -> bool {
     use call::Call as C;
     match call {
         C::ArchiveLease(_) => newest >= features::ARCHIVE_LEASE,
+        C::ReadRetention(_) => newest >= features::CLOSE_RULES,
         C::ReadSlotDigest(_) => newest >= features::VERIFIED_SPLITS,
         // `ClearAlarm` needs no gate: it goes only to a node that has reported an alarm.
         _ => true,

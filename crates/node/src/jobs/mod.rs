@@ -6,3 +6,4 @@ pub(crate) mod describe_batch;
 pub(crate) mod drainage;
 pub(crate) mod index_lists;
 pub(crate) mod namespace_holds;
+pub(crate) mod notice_backlog;

@@ -4,6 +4,7 @@
 //! the record has first stays, and the declaration that differs from it is reported.
 
 use mainstay_access::audit::duration_text;
+use mainstay_api::close_rules;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::{IndexedValueType, NamespaceState};
 use mainstay_base::features;
@@ -44,6 +45,8 @@ pub(crate) enum Difference {
     TooLarge { name: String },
     #[error("gets the data key {key} once all nodes of the cluster are upgraded")]
     NeedsUpgrade { key: String },
+    #[error("does not get the data key {key}: its notices have another target")]
+    OtherTarget { key: String },
 }
 
 /// The record of a namespace that does not exist yet, before [`complete`] adds to it.
@@ -114,6 +117,9 @@ fn add_data(
 
     let mut grown = record.clone();
     grown.data.insert(key.into(), value.into());
+    if close_rules::has_two_targets(&grown.data) && !close_rules::has_two_targets(&record.data) {
+        return Err(Difference::OtherTarget { key: key.into() });
+    }
     if key == LOST_WORKER_TIMEOUT {
         grown.lost_worker_timeout_ns = declared.lost_worker_timeout_ns;
     }
@@ -127,6 +133,7 @@ fn level_of_entry(key: &str, value: &str) -> u32 {
         FilterRules::KEY if FilterRules::parse(value) != Some(FilterRules::default()) => {
             features::FILTER_RULES
         }
+        _ if close_rules::is_key(key) => features::CLOSE_RULES,
         _ => features::FIRST,
     }
 }
@@ -269,6 +276,20 @@ mod tests {
         assert!(waits("postgres"));
         assert!(waits("elasticsearch"));
         assert!(!waits("default"));
+    }
+
+    #[test]
+    fn a_target_of_notices_waits_for_the_upgrade_and_replaces_no_other() {
+        let by_url = declared(0, &[(close_rules::URL, "https://hooks.example")], &[]);
+        let mut record = new_record(&by_url, NANOS_PER_DAY);
+        let differences = complete(&mut record, &by_url, features::CLOSE_RULES - 1);
+        assert!(matches!(differences[..], [Difference::NeedsUpgrade { .. }]));
+
+        let by_handler = declared(0, &[(close_rules::TASK_QUEUE, "notices")], &[]);
+        let mut record = created(&by_handler);
+        let differences = complete(&mut record, &by_url, features::NEWEST);
+        assert!(matches!(differences[..], [Difference::OtherTarget { .. }]));
+        assert_eq!(record, created(&by_handler));
     }
 
     #[test]

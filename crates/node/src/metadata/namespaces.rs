@@ -12,6 +12,7 @@ use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, join_all};
 use mainstay_shard::METADATA_GROUP;
 
+use crate::namespace_record::ensure_notice_secret;
 use crate::node::Node;
 use crate::routing::command_gate;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
@@ -37,6 +38,8 @@ pub(crate) async fn change_namespace<R: Runtime>(
         // The id is chosen here and not by the leader, so that the leader recognises a repeated call.
         record.id = RunId::from_random(R::random()).to_string();
     }
+    ensure_notice_secret::<R>(&mut record, node.level().now());
+
     if node.is_single_node() {
         return store_namespace(node, record).await;
     }

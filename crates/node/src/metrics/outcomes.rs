@@ -67,6 +67,7 @@ struct InNamespace {
     action_errors: Counter,
     missed: Counter,
     overruns: Counter,
+    notices_given_up: Counter,
 }
 
 impl InNamespace {
@@ -97,6 +98,10 @@ impl InNamespace {
             action_errors: counter!("schedule_action_errors", &schedules),
             missed: counter!("schedule_missed_catchup_window", &schedules),
             overruns: counter!("schedule_buffer_overruns", &schedules),
+            notices_given_up: counter!(
+                "mainstay_close_notices_given_up_total",
+                "namespace" => namespace.to_owned()
+            ),
         }
     }
 }
@@ -250,6 +255,11 @@ impl Outcomes {
                     ScheduleNote::MissedCatchupWindow => namespace.missed.increment(1),
                     ScheduleNote::BufferOverrun => namespace.overruns.increment(1),
                 }
+            }
+            Note::NoticeGivenUp { namespace_id } => {
+                self.namespace(registry, &namespace_id)
+                    .notices_given_up
+                    .increment(1);
             }
             // The caller handles these.
             Note::RunEnded(_) | Note::AttemptUnwanted { .. } | Note::MessageBelowMark { .. } => {}

@@ -19,7 +19,7 @@ use crate::nexus::{CALL_TIMEOUT, CallOwner, completions, limit_size, result_size
 use crate::node::Node;
 
 /// The largest response to a callback. It says at most why it refuses.
-const RESPONSE_SIZE_MAX: usize = 64 << 10;
+pub(super) const RESPONSE_SIZE_MAX: usize = 64 << 10;
 
 const NOT_THE_HANDLER: &str =
     "the callback token was given to another handler, and this namespace may not use it";
@@ -116,20 +116,7 @@ async fn deliver_over_http<R: Runtime>(
     close_ns: i64,
 ) -> Outcome {
     // The allowlist may have changed since the workflow began. A refusal is retried, so that the result is not lost to a mistake in a setting.
-    let allowed = node.state().nexus.endpoints().check_delivery(
-        &target.url,
-        &owner.namespace.id,
-        &node.config().nexus.settings.get(),
-    );
-    if let Err(why) = allowed {
-        // The reason goes to logs and descriptions, so it must not quote the secret part of the URL.
-        let shown_url = redact::url(&target.url);
-        let why = if shown_url == redact::REDACTED {
-            "invalid url: it is malformed, or contains a user name".to_owned()
-        } else {
-            why.replace(&target.url, &shown_url)
-        };
-        owner.audit_denial(node, AUDIT_METHOD, &shown_url, &why);
+    if let Err(why) = check_allowlist(node, owner, AUDIT_METHOD, &target.url) {
         return completion::undelivered(why);
     }
 
@@ -150,6 +137,33 @@ async fn deliver_over_http<R: Runtime>(
         Ok(response) => completion::read_response(&response),
         Err(error) => completion::undelivered(error.to_string()),
     }
+}
+
+/// Checks that the owner's namespace may have a request sent to `url`. A refusal is audited as one of `method`.
+pub(super) fn check_allowlist<R: Runtime>(
+    node: &Node<R>,
+    owner: CallOwner<'_>,
+    method: &str,
+    url: &str,
+) -> Result<(), String> {
+    let allowed = node.state().nexus.endpoints().check_delivery(
+        url,
+        &owner.namespace.id,
+        &node.config().nexus.settings.get(),
+    );
+    let Err(why) = allowed else {
+        return Ok(());
+    };
+
+    // The reason goes to logs and descriptions, so it must not quote the secret part of the URL.
+    let shown_url = redact::url(url);
+    let why = if shown_url == redact::REDACTED {
+        "invalid url: it is malformed, or contains a user name".to_owned()
+    } else {
+        why.replace(url, &shown_url)
+    };
+    owner.audit_denial(node, method, &shown_url, &why);
+    Err(why)
 }
 
 /// Completes an operation of this cluster directly.

@@ -3,6 +3,8 @@
 
 mod callbacks;
 pub(crate) mod completions;
+mod handler_callbacks;
+mod notices;
 mod operations;
 pub(crate) mod outbound;
 mod system_endpoint;

@@ -18,7 +18,7 @@ use mainstay_runtime::{Instant, Reservation, Runtime, Select2, select2};
 use prost::Message;
 
 use crate::nexus::operations::AttemptResult;
-use crate::nexus::{CallOwner, callbacks, operations};
+use crate::nexus::{CallOwner, callbacks, handler_callbacks, notices, operations};
 use crate::node::Node;
 use crate::resources::Resources;
 use crate::routing::propose::{self, Proposal};
@@ -101,6 +101,14 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
             let outcome = callbacks::deliver(node, owner, target, completion, close_ns).await;
             mainstay_nexus::result(outcome).into()
         }
+        Call::Handler(handler, completion, request_id) => {
+            let delivery = handler_callbacks::deliver(node, owner, handler, completion, request_id);
+            mainstay_nexus::result(delivery.await).into()
+        }
+        Call::Notice(notice, in_shard) => {
+            let outcome = notices::deliver(node, owner, *notice, &in_shard.data).await;
+            mainstay_nexus::result(outcome).into()
+        }
     };
 
     node.state().meter.nexus.called(
@@ -141,6 +149,13 @@ async fn read_in_turn<R: Runtime>(
         Call::Callback(target, completion, _) => {
             (completion.encoded_len(), target.url != SYSTEM_CALLBACK)
         }
+        Call::Handler(handler, completion, _) => {
+            (handler.encoded_len() + completion.encoded_len(), false)
+        }
+        Call::Notice(notice, in_shard) => (
+            notices::message_bytes(notice),
+            notices::is_external(&in_shard.data),
+        ),
     };
     let bytes = message_bytes + super::CALL_OVERHEAD_BYTES;
     let connections = usize::from(is_external);

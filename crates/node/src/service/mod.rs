@@ -14,7 +14,9 @@ use std::time::Duration;
 pub use activities::{ActivityService, Sdk};
 pub use archival::ArchivalService;
 use futures_util::Stream;
-use mainstay_api::admin::{BackupPart, ReleaseClusterRequest, ReleaseClusterResponse};
+use mainstay_api::admin::{
+    BackupPart, ReleaseClusterRequest, ReleaseClusterResponse, RunRetention,
+};
 use mainstay_api::log::{
     ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess,
     Reply, TaskToken,
@@ -424,6 +426,13 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         namespace: Namespace,
         execution: WorkflowExecution,
     ) -> impl Future<Output = Result<api::DescribeWorkflowExecutionResponse, Error>> + Send;
+
+    /// Reads when a run of a workflow is deleted. The caller checks the feature level.
+    fn run_retention(
+        &self,
+        namespace: Namespace,
+        execution: WorkflowExecution,
+    ) -> impl Future<Output = Result<RunRetention, Error>> + Send;
 
     /// Waits up to `timeout` until a workflow's fast-forward is complete, or cannot be.
     fn await_fast_forward(

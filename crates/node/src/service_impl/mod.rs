@@ -11,7 +11,7 @@ use std::time::Duration;
 use mainstay_api::admin::{
     AbortSplitRequest, AbortSplitResponse, ChangeMemberRequest, ChangeMemberResponse,
     GetClusterStatusResponse, MoveShardRequest, MoveShardResponse, ReleaseClusterRequest,
-    ReleaseClusterResponse, SplitShardRequest, SplitShardResponse, UpgradeAction,
+    ReleaseClusterResponse, RunRetention, SplitShardRequest, SplitShardResponse, UpgradeAction,
 };
 use mainstay_api::log::{
     ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess,
@@ -34,6 +34,7 @@ use mainstay_shard::METADATA_GROUP;
 use crate::backup::{archived_log, release, restore_point};
 use crate::cluster::{check, member_requests, replica_planner, splits, status, upgrade};
 use crate::entities::calls::queries::AnswerQuery;
+use crate::entities::calls::runs::ReadRetention;
 use crate::entities::calls::schedules::DescribeSchedule;
 use crate::jobs::batches;
 use crate::jobs::describe_batch::DescribeBatch;
@@ -359,6 +360,18 @@ impl<R: Runtime> Service for Node<R> {
             namespace_id: namespace.id.clone(),
             execution: Some(execution),
         };
+        leader_calls::at_leader(self, call, Duration::ZERO).await
+    }
+
+    async fn run_retention(
+        &self,
+        namespace: Namespace,
+        execution: WorkflowExecution,
+    ) -> Result<RunRetention, Error> {
+        let call = ReadRetention(peer::Describe {
+            namespace_id: namespace.id.clone(),
+            execution: Some(execution),
+        });
         leader_calls::at_leader(self, call, Duration::ZERO).await
     }
 

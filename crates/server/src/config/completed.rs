@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, FromArgMatches};
+use mainstay_api::close_rules;
 
 use super::ConfigError;
 use super::definitions::{DYNAMIC, Definitions, Setting, Which};
@@ -374,6 +375,11 @@ impl EffectiveConfig {
             if setting.is_hidden() && origin == Origin::Default {
                 continue;
             }
+
+            // The declared data of a namespace may have the secret of its close notices, or a URL that is one.
+            let has_notice_secret = values.iter().flatten().any(|value| {
+                value.contains(close_rules::SECRET) || value.contains(close_rules::URL)
+            });
             settings.push(Effective {
                 key: setting.key.clone(),
                 name: setting.name.clone(),
@@ -381,7 +387,7 @@ impl EffectiveConfig {
                 origin,
                 is_switch: setting.is_switch(),
                 is_list: setting.is_list(),
-                is_secret: setting.is_secret(),
+                is_secret: setting.is_secret() || has_notice_secret,
             });
         }
         settings

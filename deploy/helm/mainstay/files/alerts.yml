@@ -192,6 +192,21 @@ groups:
           summary: Expired workflows are not archived, so the disk grows
           description: "Run `mainstay archival status` to see why."
 
+      - alert: MainstayNoticesBehind
+        expr: max by (job, namespace) (mainstay_close_notices{job=~".*", state="late"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Close notices of {{ $labels.namespace }} that are overdue: {{ $value }}"
+          description: "Their target does not accept them. Describe a run that `MainstayNotice = 'Pending'` lists to see why."
+
+      - alert: MainstayNoticesGivenUp
+        expr: sum by (job, namespace) (increase(mainstay_close_notices_given_up_total{job=~".*"}[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Close notices of {{ $labels.namespace }} were given up in the last hour"
+          description: "Their target will not hear of these runs. `MainstayNotice = 'GivenUp'` lists them until they are deleted."
+
       - alert: MainstayClockInDoubt
         expr: mainstay_retention_delay_seconds{job=~".*"} > 0
         for: 1m

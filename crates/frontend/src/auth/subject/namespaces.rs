@@ -123,6 +123,7 @@ fn of_copies(request: &dyn Any) -> Option<Subject> {
             Some(Change::Run(_)) => Subject::new("", "copy run"),
             Some(Change::MissedRun(_)) => Subject::new("", "copy missed run"),
             Some(Change::RemovedRunId(run_id)) => Subject::new("", "remove run").with_run(run_id),
+            Some(Change::KeptRun(kept)) => Subject::new("", "keep run").with_run(&kept.run_id),
             Some(Change::Schedule(copy)) => Subject::new(&copy.schedule_id, "copy schedule"),
             Some(Change::ScheduledBy(_)) => Subject::new("", "link to its schedule"),
             None => Subject::default(),

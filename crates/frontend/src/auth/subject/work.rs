@@ -5,13 +5,13 @@
 
 use std::any::Any;
 
-use mainstay_api::admin::{RepairWorkflowRequest, ResumeWorkflowRequest};
+use mainstay_api::admin::{KeepRunRequest, RepairWorkflowRequest, ResumeWorkflowRequest};
 use mainstay_api::temporal::enums::v1::{WorkflowIdConflictPolicy, WorkflowIdReusePolicy};
 use mainstay_api::temporal::rules::v1::workflow_rule_spec::Trigger;
 use mainstay_api::temporal::workflowservice::v1::start_batch_operation_request::Operation;
 use mainstay_api::temporal::workflowservice::v1::*;
 
-use super::{Subject, enum_text, list_text};
+use super::{Subject, duration_text, enum_text, list_text};
 
 /// How many of the targets that a batch job lists are named.
 const NAMED_TARGETS_MAX: usize = 20;
@@ -69,7 +69,7 @@ fn of_starts(request: &dyn Any) -> Option<Subject> {
         })
 }
 
-/// What the audit log shows of a request that stops, resumes, resets, repairs or deletes a workflow. `None` for any
+/// What the audit log shows of a request that stops, resumes, resets, repairs, keeps or deletes a workflow. `None` for any
 /// other request. The subject has no name, since the audit event has the workflow id already.
 fn of_workflows(request: &dyn Any) -> Option<Subject> {
     let workflow = Subject::default();
@@ -106,6 +106,18 @@ fn of_workflows(request: &dyn Any) -> Option<Subject> {
             subject
                 .with_run(&repair.run_id)
                 .with_fact("number", repair.number),
+        );
+    }
+
+    if let Some(keep) = request.downcast_ref::<KeepRunRequest>() {
+        let change = if keep.release { "release" } else { "keep" };
+        let period = keep
+            .keep_for
+            .map(|period| duration_text(u64::try_from(period.seconds).unwrap_or_default()));
+        return Some(
+            Subject::new("", change)
+                .with_run(&keep.run_id)
+                .with_fact("for", period.unwrap_or_default()),
         );
     }
 

@@ -1,5 +1,6 @@
-//! Calls that read a workflow run: its description, its history, and the progress of a fast-forward.
+//! Calls that read a workflow run: its description, its history, its retention, and the progress of a fast-forward.
 
+use mainstay_api::admin::RunRetention;
 use mainstay_api::peer;
 use mainstay_api::peer::AwaitFastForward;
 use mainstay_api::peer::call::Call;
@@ -37,6 +38,44 @@ impl LeaderCall for peer::Describe {
             workflow_id: execution.workflow_id,
         };
         history::describe_here(node, &entity, &execution.run_id)
+    }
+}
+
+/// Asks when a run is deleted. Its sender must know that the cluster has the feature level.
+#[derive(Clone)]
+pub(crate) struct ReadRetention(pub(crate) peer::Describe);
+
+impl LeaderCall for ReadRetention {
+    const NAME: &'static str = "GetRunRetention";
+    type Response = RunRetention;
+
+    fn place(&self) -> Place {
+        self.0.place()
+    }
+
+    fn message(&self) -> Call {
+        Call::ReadRetention(self.0.clone())
+    }
+
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<RunRetention, Error> {
+        let execution = self.0.execution.unwrap_or_default();
+        let entity = EntityKey {
+            namespace_id: self.0.namespace_id,
+            workflow_id: execution.workflow_id,
+        };
+
+        let read = node
+            .shard(attempt.group)?
+            .read(|store| mainstay_engine::read_retention(store, &entity, &execution.run_id));
+        read.unwrap_or_else(|fault| {
+            // These reads are no snapshot. Rows are missing if the run was deleted between them, which is no damage.
+            history::read_run(node, attempt.group, &entity, &execution.run_id)?;
+            Err(unreadable(fault))
+        })
     }
 }
 

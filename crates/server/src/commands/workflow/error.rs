@@ -16,6 +16,8 @@ pub enum WorkflowError {
     #[error(transparent)]
     Import(#[from] ImportError),
     #[error(transparent)]
+    Keep(ClientError),
+    #[error(transparent)]
     Repair(#[from] RepairError),
     #[error(transparent)]
     Resume(#[from] ResumeError),

@@ -3,6 +3,7 @@
 mod error;
 mod fork;
 pub(super) mod import;
+mod keep;
 mod last_task;
 mod repair;
 mod resume;
@@ -19,6 +20,8 @@ pub enum WorkflowCommand {
     /// Continues an open workflow from its history, as `mainstay data history` or `temporal workflow show -o json`
     /// prints it.
     Import(import::ImportFlags),
+    /// Keeps one run beyond its retention, releases it again, or shows when it is deleted.
+    Keep(keep::KeepFlags),
     /// Sends the lost messages between workflows again that `mainstay data check` has found, so that
     /// waiting parents, children and schedules go on.
     Repair(repair::RepairFlags),
@@ -31,6 +34,7 @@ pub fn run(command: &WorkflowCommand) -> Result<(), WorkflowError> {
     match command {
         WorkflowCommand::Fork(flags) => fork::run(flags)?,
         WorkflowCommand::Import(flags) => import::run(flags)?,
+        WorkflowCommand::Keep(flags) => keep::run(flags).map_err(WorkflowError::Keep)?,
         WorkflowCommand::Repair(flags) => repair::run(flags)?,
         WorkflowCommand::Resume(flags) => resume::run(flags)?,
     }
