@@ -6,7 +6,8 @@ use crate::record::{MigrationRecord, NamespaceRecord};
 /// The identity in the command's requests.
 pub const IDENTITY: &str = "mainstay migrate";
 
-/// The type of the workflows by which the command measures how late its source's lists are. No notice reports their close.
+/// The type and the task queue of the workflows by which the command measures how late its source's lists are, and the
+/// beginning of their ids. No notice reports their close.
 pub const MARKER: &str = "mainstay-migrate-marker";
 
 impl NamespaceRecord {

@@ -12,6 +12,7 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::time::time_ns;
 use mainstay_base::sync::lock;
 
+use crate::close_rules::RULES_STAY_OFF;
 use crate::leftovers::RESTORE_ACCESS;
 use crate::list_lag::Lag;
 use crate::missed::Move;
@@ -44,6 +45,14 @@ impl Migration {
         self.verify_source().await?;
         // A deprecated namespace takes no marker, so the lag of its lists is measured before that.
         self.measure_lag().await?;
+
+        // The cutover has done this, unless it was cut short.
+        let suspended = self.suspend_source_rules().await;
+        self.block_if_failed(
+            "the source may send false close notices",
+            RESTORE_ACCESS,
+            suspended,
+        )?;
 
         if self.phase() == Phase::Open {
             let tried = self.probe_finish().await;
@@ -82,6 +91,9 @@ impl Migration {
         self.block_if_failed("schedules may be missing", RESTORE_ACCESS, checked)?;
 
         self.reconcile_runs().await?;
+
+        let checked = self.check_pending_notices().await;
+        self.block_if_failed("close notices may be pending", RESTORE_ACCESS, checked)?;
         Ok(has_ended)
     }
 
@@ -94,6 +106,8 @@ impl Migration {
 
         let problem = "the task queues of skipped workflows may keep their rate limit of 0";
         if is_drained {
+            let resumed = self.resume_source_rules().await;
+            self.block_if_failed(RULES_STAY_OFF, RESTORE_ACCESS, resumed)?;
             return self.block_if_failed(problem, RESTORE_ACCESS, self.resume_queues().await);
         }
 

@@ -11,6 +11,7 @@
 mod activities;
 mod activity_callbacks;
 mod backfill;
+mod close_rules;
 mod damage;
 mod departure;
 mod deployments;

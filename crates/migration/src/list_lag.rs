@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use mainstay_api::migration::IDENTITY;
+use mainstay_api::migration::{IDENTITY, MARKER};
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
@@ -22,8 +22,6 @@ use crate::runs::execution;
 use crate::server::{Server, call, request};
 use crate::{Migration, Result};
 
-/// The workflow type and the task queue of markers, and the beginning of their ids.
-pub(crate) const MARKER: &str = "mainstay-migrate-marker";
 const MARKER_TIMEOUT_NS: i64 = NANOS_PER_SECOND;
 /// Temporal answers ten lists a second by default.
 const POLL_INTERVAL: Knob<Duration> = Knob::near(

@@ -118,6 +118,7 @@ methods! {
     "mainstay.admin.v1.AdminService": admin {
         GetMigrationRequest => GetMigrationResponse,
         GetNexusCallersRequest => GetNexusCallersResponse,
+        GetRunRetentionRequest => RunRetention,
         ImportCopyRequest => ImportCopyResponse,
         ImportWorkflowRequest => ImportWorkflowResponse,
         ListTaskQueueLimitsRequest => ListTaskQueueLimitsResponse,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, ready, try_join};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use mainstay_api::migration::MARKER;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -15,7 +16,7 @@ use tonic::Code;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::estimate::Sample;
-use crate::list_lag::{MARKER, is_marker};
+use crate::list_lag::is_marker;
 use crate::runs::{Pass, execution};
 use crate::server::{Items, Server, call, for_each, request, unless};
 use crate::{Migration, Progress, Result};

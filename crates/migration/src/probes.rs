@@ -4,7 +4,7 @@
 //! names something which does not exist. If it fails for that reason, the real call is allowed.
 
 use futures_util::TryStreamExt;
-use mainstay_api::migration::IDENTITY;
+use mainstay_api::migration::{IDENTITY, MARKER};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::operatorservice::v1::ListSearchAttributesRequest;
 use mainstay_api::temporal::schedule::v1::SchedulePatch;
@@ -15,7 +15,7 @@ use mainstay_api::time::time;
 use tonic::Code;
 
 use crate::leftovers::RESTORE_ACCESS;
-use crate::list_lag::{ASSUMED_LAG, MARKER};
+use crate::list_lag::ASSUMED_LAG;
 use crate::methods::Method;
 use crate::passes::RUNNING;
 use crate::runs::execution;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstay_api::close_rules::is_notice;
 use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::enums::v1::{
     CallbackState, ParentClosePolicy, PendingWorkflowTaskState, WorkflowTaskFailedCause,
@@ -63,9 +64,11 @@ pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> 
             && versioning.version.is_empty()
             && versioning.deployment_version.is_none()
     });
+    // The source goes on delivering a close notice, and `--finish` waits for that.
     let has_undelivered_callback = description
         .callbacks
         .iter()
+        .filter(|callback| !is_notice(callback.callback.as_ref()))
         .any(|callback| is_undelivered(callback.state()));
 
     let obstacle = if has_undelivered_callback {

@@ -2,6 +2,7 @@
 
 use futures_util::TryStreamExt;
 use mainstay_api::admin::{ListTaskQueueLimitsRequest, SetTaskQueueLimitsRequest, TaskQueueLimits};
+use mainstay_api::close_rules::MOVED_TO;
 use mainstay_api::temporal::enums::v1::ArchivalState;
 use mainstay_api::temporal::namespace::v1::{NamespaceConfig, UpdateNamespaceInfo};
 use mainstay_api::temporal::operatorservice::v1::{
@@ -41,7 +42,7 @@ impl Migration {
     /// limits and worker deployments. A dry run only looks for what would not move.
     pub(crate) async fn copy_settings(&self) -> Result<()> {
         let described = call!(self.source, api::DescribeNamespaceRequest {}).await?;
-        let info = described.namespace_info.unwrap_or_default();
+        let mut info = described.namespace_info.unwrap_or_default();
         let config = described.config.unwrap_or_default();
         let name = &self.options.source;
 
@@ -70,6 +71,8 @@ impl Migration {
             return Ok(());
         }
 
+        // An earlier migration may have left this key, and the target must obey the rules.
+        info.data.remove(MOVED_TO);
         // The state 0 is unspecified, which leaves the target's as it is.
         let update_info = Some(UpdateNamespaceInfo {
             description: info.description,

@@ -10,6 +10,7 @@ use mainstay_api::temporal::operatorservice::v1::DeleteNamespaceRequest;
 use mainstay_base::sync::lock;
 use tonic::Code;
 
+use crate::close_rules::RULES_STAY_OFF;
 use crate::leftovers::RESTORE_ACCESS;
 use crate::runs::execution;
 use crate::server::{call, unless};
@@ -120,6 +121,7 @@ impl Migration {
 
         self.copy_settings().await?;
         self.copy_runs_finally().await?;
+        self.copy_kept_runs().await?;
         // Schedules, standalone activities and the configuration of task queues, as the final pass.
         self.copy_others(true).await?;
 
@@ -154,7 +156,20 @@ impl Migration {
             record.list_lag_ns = self.list_lag_ns();
             roster.store_in(record);
         })
-        .await
+        .await?;
+
+        // The target is open, so a failed call must not fail this step. `--finish` tries again.
+        let suspended = self.suspend_source_rules().await;
+        if let Err(error @ Error::Call { .. }) = &suspended {
+            self.warn(
+                "namespace",
+                &self.options.source,
+                &format!("if it has close notices, the source may send false ones until --finish: {error}"),
+                "run --finish soon",
+            );
+            return Ok(());
+        }
+        suspended
     }
 
     /// Checks that [`Self::abort`] would begin. Changes nothing.
@@ -228,6 +243,12 @@ impl Migration {
     /// Resumes the source's task queues and schedules. If it refuses the one, the other is still done.
     pub(crate) async fn lift_fence(&self) -> Result<()> {
         self.verify_source().await?;
+
+        let was_open = lock(&self.record).opened_ns != 0;
+        if was_open {
+            let resumed = self.resume_source_rules().await;
+            self.block_if_failed(RULES_STAY_OFF, RESTORE_ACCESS, resumed)?;
+        }
 
         self.block_if_failed(
             "task queues may keep their rate limit of 0",

@@ -33,6 +33,10 @@ pub fn period_ns(text: &str, allowed: &RangeInclusive<i64>) -> Option<i64> {
 pub(crate) fn retention_ns(data: &Data, run: &RunRecord) -> Option<i64> {
     // A namespace without a rule must not pay for the keys below.
     close_rules::retention_rules(data).next()?;
+    // A migration still has to compare the runs that close at its source with their copies.
+    if close_rules::value(data, MOVED_TO).is_some() {
+        return None;
+    }
 
     let status = close_rules::status_name(run.status());
     close_rules::retention_keys(status, &run.workflow_type)
@@ -107,6 +111,10 @@ mod tests {
         assert_eq!(seconds(Status::Completed, "Emptied"), Some(10));
         assert_eq!(seconds(Status::Completed, "Invalid"), Some(10));
         assert_eq!(seconds(Status::Failed, "Other"), None);
+
+        let mut moved = rules.clone();
+        moved.insert(MOVED_TO.into(), "shop".into());
+        assert_eq!(retention_ns(&moved, &closed(Status::Failed, "Order")), None);
     }
 
     #[test]

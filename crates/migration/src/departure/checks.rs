@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mainstay_api::close_rules::is_notice;
 use mainstay_api::temporal::activity::v1::ActivityOptions;
 use mainstay_api::temporal::common::v1::RetryPolicy;
 use mainstay_api::temporal::enums::v1::{
@@ -163,6 +164,17 @@ impl Departure {
             );
             run.is_open() || !is_settled
         });
+        let has_pending_notice = description.callbacks.iter().any(|callback| {
+            let is_settled = matches!(
+                callback.state(),
+                CallbackState::Succeeded | CallbackState::Failed
+            );
+            is_notice(callback.callback.as_ref()) && !is_settled
+        });
+        if has_pending_notice {
+            let remedy = "let its target accept it before the cutover";
+            return Some(("its close notice is not delivered yet".into(), remedy));
+        }
         if has_live_callback {
             let problem = "it has a callback, which the target would not deliver, or deliver again";
             return Some((problem.into(), "let it end"));

@@ -3,6 +3,7 @@
 
 use futures_util::TryStreamExt;
 use mainstay_api::admin::ListTaskQueueLimitsRequest;
+use mainstay_api::close_rules::{self, KEPT_ATTRIBUTE};
 use mainstay_api::temporal::enums::v1::{ArchivalState, TaskQueueType};
 use mainstay_api::temporal::namespace::v1::NamespaceConfig;
 use mainstay_api::temporal::operatorservice::v1::ListSearchAttributesRequest;
@@ -41,6 +42,39 @@ impl Departure {
         self.migration.copy_queue_configs().await
     }
 
+    /// Reports the rules about closing runs and the kept runs as losses, since Temporal has neither.
+    async fn report_close_rules(&self, data: &close_rules::Data) -> Result<()> {
+        let source = &self.migration.source;
+        let name = &self.migration.options.source;
+        if close_rules::target(data).is_some() {
+            let remedy = "have the workflows report their ends themselves";
+            self.lose("namespace", name, "Temporal sends no close notices", remedy);
+        }
+        if close_rules::retention_rules(data).next().is_some() {
+            let problem = "its retention by status and type does not move";
+            self.lose(
+                "namespace",
+                name,
+                problem,
+                "give the target the longest of them",
+            );
+        }
+
+        // A range is looked up in an index, and `IS NOT NULL` is not.
+        let query = format!("{KEPT_ATTRIBUTE} > '1970-01-01T00:00:00Z'");
+        let kept = call!(source, api::CountWorkflowExecutionsRequest { query }).await;
+        if unless(kept, &[Code::InvalidArgument])?.is_some_and(|kept| kept.count > 0) {
+            let problem = "its kept runs get the target's retention";
+            self.lose(
+                "namespace",
+                name,
+                problem,
+                "save them with `temporal workflow show`",
+            );
+        }
+        Ok(())
+    }
+
     /// Lengthens the target's retention to the source's, and adds its bad binaries. A shorter one would delete runs.
     async fn copy_config(&self) -> Result<()> {
         let migration = &self.migration;
@@ -51,6 +85,8 @@ impl Departure {
             let problem = "its archival setting and archived histories do not move";
             self.lose("namespace", name, problem, "keep the archive");
         }
+        self.report_close_rules(&described.namespace_info.unwrap_or_default().data)
+            .await?;
         if self.is_dry_run() {
             return Ok(());
         }
