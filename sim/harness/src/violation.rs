@@ -63,6 +63,10 @@ pub enum Invariant {
     DrainsLast,
     /// A closed workflow is deleted after its retention, and not before.
     RetentionHolds,
+    /// The target of a namespace's notices hears of each close that the rules name, before the run is deleted.
+    ClosesAreTold,
+    /// A notice is signed, tells a close that has happened and that the rules name, and is the same when it is repeated.
+    NoticesAreTrue,
     /// A restore point has all that was committed by its time, and an archive offers no other state as one.
     RestorePointsAreWhole,
     /// Soon after the last fault an archive has a restore point.

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use mainstay_backup::archive::Store;
 use mainstay_base::features;
 use mainstay_frontend::interceptor::Interceptor;
+use mainstay_nexus::address::AllowedAddress;
 use mainstay_node::{Config, Node};
 use mainstay_sim_runtime::SimRuntime;
 use mainstay_storage::{LogStore, StateStore};
 
 use crate::archiver::{Archivers, ArchivistBug};
+use crate::http::NOTICE_HOST;
 
 /// Where frontends listen.
 pub(crate) const PORT: u16 = 7233;
@@ -67,6 +69,10 @@ impl Cluster {
         let nexus = mainstay_nexus::Settings {
             has_standalone: true,
             has_system_endpoint: true,
+            allowed_addresses: vec![AllowedAddress {
+                pattern: NOTICE_HOST.into(),
+                allow_insecure: true,
+            }],
             ..Default::default()
         };
         config.nexus.settings.set(Arc::new(nexus));

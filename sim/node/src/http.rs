@@ -25,6 +25,10 @@ use crate::cluster::address;
 pub(crate) const HTTP_PORT: u16 = 7243;
 /// Where the host `receiver` is: on the clients' machine.
 pub const RECEIVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 1, 2)), HTTP_PORT);
+/// The host that every cluster may send close notices to.
+pub const NOTICE_HOST: &str = "notices";
+/// Where that host is: on the clients' machine, too.
+pub const NOTICE_RECEIVER: SocketAddr = SocketAddr::new(RECEIVER.ip(), HTTP_PORT + 1);
 /// How long the client waits for one address before it tries the next.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -42,6 +46,9 @@ pub fn http_origin(machines: &RangeInclusive<u8>) -> String {
 fn resolve(host: &str) -> Option<Vec<SocketAddr>> {
     if host == "receiver" {
         return Some(vec![RECEIVER]);
+    }
+    if host == NOTICE_HOST {
+        return Some(vec![NOTICE_RECEIVER]);
     }
     let (first, last) = host.strip_prefix("machines-")?.split_once('-')?;
     Some(

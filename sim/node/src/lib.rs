@@ -20,7 +20,7 @@ pub use archiver::{Archivers, ArchivistBug};
 pub use cluster::{Around, Cluster, Preparation};
 pub use directory::SavedDirectory;
 pub use evidence::EvidenceFiles;
-pub use http::{Client as NexusClient, RECEIVER, http_origin};
+pub use http::{Client as NexusClient, NOTICE_HOST, NOTICE_RECEIVER, RECEIVER, http_origin};
 /// How a node is set up.
 pub use mainstay_node::Config;
 /// What a node finds when it compares its memory with its rows.

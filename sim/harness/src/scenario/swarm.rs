@@ -236,6 +236,11 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         &mut Prng::new(u128::from(seed) << 64 | 108),
         span,
     );
+    add_close_rules(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 204),
+        span,
+    );
     focus::join_swarm(&mut shape, span);
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
@@ -253,6 +258,23 @@ fn add_declarations(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         let tenant = Tenant::draw_declared(prng, span, shape.archives, fixed_level);
         shape.tenants.push(tenant);
     }
+}
+
+/// Runs with chaos or an engine bug have no tenants.
+fn add_close_rules(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let has_tenants = !shape.has_chaos && !has_engine_bug(shape);
+    let has_rules = shape.level >= features::CLOSE_RULES && !postpones_retention(shape);
+    if has_tenants && has_rules && one_in(prng, 4) {
+        shape.tenants.push(Tenant::draw_close_rules(prng, span));
+    }
+}
+
+/// After a large jump of a clock, retention waits for longer than a run lasts.
+fn postpones_retention(shape: &Shape) -> bool {
+    shape
+        .faults
+        .iter()
+        .any(|fault| matches!(fault.kind, Kind::ClockJump(by) if by.abs() > 60_000))
 }
 
 /// A single node has neither: there is no other node to send its clients or its groups to.
@@ -560,11 +582,7 @@ fn add_disaster_recovery(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     if shape.archives && shape.level >= features::STANDBY_FENCE {
         archive::add_switchovers(shape, prng, span);
     }
-    // After a large jump of a clock, retention waits for longer than a run lasts.
-    let has_jump = shape
-        .faults
-        .iter()
-        .any(|fault| matches!(fault.kind, Kind::ClockJump(by) if by.abs() > 60_000));
+    let has_jump = postpones_retention(shape);
     if shape.level >= features::ARCHIVAL && !shape.has_chaos && !has_jump && one_in(prng, 7) {
         shape.tenants.push(Tenant::draw_archival(prng, span));
     }

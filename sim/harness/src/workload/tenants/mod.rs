@@ -9,6 +9,7 @@ mod activities;
 mod archival;
 mod attribute_lists;
 mod backlog;
+mod close_rules;
 mod closing;
 mod declared;
 mod deletion;
@@ -144,6 +145,8 @@ pub enum Kind {
     Generated(Generated),
     /// A namespace that every node declares, each in its own way.
     Declared(Declared),
+    /// Runs that get notices, and a retention of seconds by their status and type.
+    CloseRules,
     /// Random steps on one kind of entity, each compared with a reference model.
     Model(Model),
     /// A script of the baseline.
@@ -190,6 +193,7 @@ impl Kind {
             Self::Teams(_) => teams::NAMESPACE,
             Self::Generated(_) => generated::NAMESPACE,
             Self::Declared(_) => declared::NAMESPACE,
+            Self::CloseRules => close_rules::NAMESPACE,
             Self::Model(model) => model.name(),
             Self::Calls(_) => "script",
         }
@@ -246,6 +250,7 @@ impl Tenant {
         kinds.extend(Model::ALL.map(Kind::Model));
         kinds.push(Kind::Stream(Stream::draw(prng)));
         kinds.push(Kind::Declared(Declared::IDLE));
+        kinds.push(Kind::CloseRules);
 
         kinds.into_iter().map(|kind| Self { at, kind }).collect()
     }
@@ -375,6 +380,14 @@ impl Tenant {
         }
     }
 
+    /// The tenant of close notices and retention rules.
+    pub fn draw_close_rules(prng: &mut Prng, span: Duration) -> Self {
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
+            kind: Kind::CloseRules,
+        }
+    }
+
     /// Whether it needs an object store for histories.
     #[must_use]
     pub fn has_archival(&self) -> bool {
@@ -420,7 +433,11 @@ impl Tenant {
     pub fn leaves_work(&self) -> bool {
         matches!(
             self.kind,
-            Kind::Generated(_) | Kind::Model(_) | Kind::Migration(_) | Kind::Archival
+            Kind::Generated(_)
+                | Kind::Model(_)
+                | Kind::Migration(_)
+                | Kind::Archival
+                | Kind::CloseRules
         )
     }
 
@@ -465,6 +482,10 @@ impl Tenant {
                     deletion::delete_namespace(&Namespace::new(name, addresses.clone()), false)
                         .await;
                 }
+            }
+            // A restored cluster may have notices, whose target is gone.
+            Kind::CloseRules => {
+                deletion::delete_namespace(&Namespace::new(self.kind.name(), addresses), true).await
             }
             Kind::Model(_) | Kind::Archival | Kind::FanOut(_) => {
                 deletion::delete_namespace(&Namespace::new(self.kind.name(), addresses), false)
@@ -565,6 +586,7 @@ impl Tenant {
             Kind::Declared(it) => it.work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
             Kind::Archival => return archival::work(&namespace).await,
+            Kind::CloseRules => return close_rules::work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,
             Kind::Model(it) => return it.work(&namespace).await,
             Kind::Calls(script) => return scripts::play(&namespace, &script).await,

@@ -52,13 +52,12 @@ impl Traffic {
     /// Runs until the run ends.
     pub(super) fn begin(world: &World) -> Arc<Self> {
         let settings = &world.config.nexus.settings;
-        settings.set(Arc::new(mainstay_nexus::Settings {
-            allowed_addresses: vec![AllowedAddress {
-                pattern: "receiver".into(),
-                allow_insecure: true,
-            }],
-            ..(*settings.get()).clone()
-        }));
+        let mut allowing = mainstay_nexus::Settings::clone(&settings.get());
+        allowing.allowed_addresses.push(AllowedAddress {
+            pattern: "receiver".into(),
+            allow_insecure: true,
+        });
+        settings.set(Arc::new(allowing));
 
         let traffic = Arc::<Self>::default();
         drop(world.clients.spawn(Arc::clone(&traffic).receive()));
