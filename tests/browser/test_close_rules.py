@@ -31,11 +31,13 @@ class Alerts:
     """Asks for a retry, until it is told to refuse."""
 
     def __init__(self) -> None:
-        self.error = nexusrpc.HandlerErrorType.UNAVAILABLE
+        self.refuses = False
 
     @sync_operation
     async def closed(self, _context: StartOperationContext, _notice: RawValue) -> None:
-        raise nexusrpc.HandlerError("the pager is off", type=self.error)
+        if self.refuses:
+            raise nexusrpc.OperationError("the pager is gone", state=nexusrpc.OperationErrorState.FAILED)
+        raise nexusrpc.HandlerError("the pager is off", type=nexusrpc.HandlerErrorType.UNAVAILABLE)
 
 
 @pytest.fixture
@@ -108,7 +110,7 @@ async def test_a_notice_is_shown_while_it_fails_and_once_it_is_given_up(ui: str,
         assert await asyncio.to_thread(backlog) == ("1", "0")
         assert "Alerts/closed in the task queue alerts" in page.text("#notices")
 
-        alerts.error = nexusrpc.HandlerErrorType.BAD_REQUEST
+        alerts.refuses = True
         await run_page_says("Notice given up")
 
     assert await asyncio.to_thread(backlog) == ("0", "1")

@@ -34,6 +34,7 @@ const PYTEST_STEPS: &[&[&str]] = &[
     &[
         "tests/python/test_archival.py",
         "tests/python/test_archive_stores.py",
+        "tests/python/test_close_rules_survive.py",
         "tests/python/test_nexus.py",
         "tests/python/test_pages.py",
         "tests/python/test_pages_operations.py",
