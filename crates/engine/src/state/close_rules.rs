@@ -6,7 +6,8 @@
 use std::ops::RangeInclusive;
 
 use mainstay_api::close_rules::{
-    self, DEFAULT_GIVE_UP_AFTER, DEFAULT_STATUSES, Data, GIVE_UP_AFTER, MOVED_TO, STATUSES,
+    self, DEFAULT_GIVE_UP_AFTER, DEFAULT_STATUSES, Data, GIVE_UP_AFTER, MOVED_TO, RETENTION_PREFIX,
+    STATUSES,
 };
 use mainstay_api::migration::MARKER;
 use mainstay_api::record::{NamespaceRecord, RunRecord};
@@ -42,6 +43,25 @@ pub(crate) fn retention_ns(data: &Data, run: &RunRecord) -> Option<i64> {
     close_rules::retention_keys(status, &run.workflow_type)
         .iter()
         .find_map(|key| period_ns(data.get(key)?, &RETENTION_NS))
+}
+
+/// The shortest time for which a closed run of the namespace may have stayed, in nanoseconds. 0 if runs are never deleted.
+///
+/// A run keeps the time of the rule at its close, and that rule may have had any value.
+#[must_use]
+pub fn shortest_retention_ns(namespace: &NamespaceRecord) -> i64 {
+    let has_had_rule = close_rules::entries(&namespace.data, RETENTION_PREFIX)
+        .next()
+        .is_some();
+    if !has_had_rule {
+        return namespace.retention_ns;
+    }
+
+    let by_rule = *RETENTION_NS.start();
+    match namespace.retention_ns {
+        0 => by_rule,
+        own => own.min(by_rule),
+    }
 }
 
 /// Whether a run that has just closed gets a notice.
@@ -115,6 +135,21 @@ mod tests {
         let mut moved = rules.clone();
         moved.insert(MOVED_TO.into(), "shop".into());
         assert_eq!(retention_ns(&moved, &closed(Status::Failed, "Order")), None);
+    }
+
+    #[test]
+    fn an_emptied_rule_may_have_deleted_runs_early() {
+        let shortest_ns = |entries: &[(&str, &str)]| {
+            shortest_retention_ns(&NamespaceRecord {
+                retention_ns: NANOS_PER_DAY,
+                data: data(entries),
+                ..NamespaceRecord::default()
+            })
+        };
+
+        assert_eq!(shortest_ns(&[]), NANOS_PER_DAY);
+        let emptied = ("mainstay.retention.Failed", "");
+        assert_eq!(shortest_ns(&[emptied]), 10 * NANOS_PER_SECOND);
     }
 
     #[test]

@@ -29,6 +29,7 @@ use mainstay_api::log::{RepairRelation, repair_relation::Kind};
 use mainstay_api::record::{EntityMessage, NamespaceRecord, RunRecord, entity_message::Body};
 use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_base::{RunId, Slot, features};
+use mainstay_engine::close_rules::shortest_retention_ns;
 use mainstay_engine::{EntityKey, Row, Table, last_sequence_of_entry};
 use mainstay_storage::StorageError;
 use xxhash_rust::xxh3::Xxh3;
@@ -187,6 +188,7 @@ struct ScannedRun<'a> {
 /// What the comparisons need to know of a namespace.
 #[derive(Clone, Copy)]
 struct NamespaceFacts {
+    /// The shortest time for which any of its closed runs may have stayed.
     retention_ns: i64,
     /// Up to this time, events may have happened on the server that the namespace was migrated from.
     migrated_until_ns: i64,
@@ -210,7 +212,7 @@ impl NamespaceFacts {
             None => i64::MIN,
         };
         Ok(Some(Self {
-            retention_ns: namespace.retention_ns,
+            retention_ns: shortest_retention_ns(&namespace),
             migrated_until_ns,
         }))
     }
