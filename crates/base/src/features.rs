@@ -283,6 +283,9 @@ pub const CLOSE_RULES: u32 = 5;
 /// A completion callback can go to a Nexus handler on a worker.
 pub const HANDLER_CALLBACKS: u32 = 5;
 
+/// The leader of a shard tells another node whether one workflow is set aside.
+pub const SET_ASIDE_LOOKUP: u32 = 5;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 5] = [
     (1, "0.1.0"),

@@ -457,6 +457,9 @@ fn apply_pending(rows: &mut BTreeMap<i64, Row>, activity: &PendingActivityInfo) 
 mod tests {
     use mainstay_api::temporal::common::v1::ActivityType;
     use mainstay_api::temporal::history::v1::{self as h, history_event::Attributes};
+    use mainstay_api::temporal::workflow::v1::{
+        PendingNexusOperationInfo, PendingWorkflowTaskInfo,
+    };
 
     use super::*;
     use crate::events::tests::event;
@@ -589,6 +592,43 @@ mod tests {
         };
         assert!(is_folded(1));
         assert!(!is_folded(8));
+    }
+
+    #[test]
+    fn retries_that_leave_no_events_are_drawn() {
+        let events = [
+            (2, Kind::WorkflowTaskScheduled),
+            (3, Kind::WorkflowTaskStarted),
+            (4, Kind::WorkflowTaskFailed),
+            (5, Kind::NexusOperationScheduled),
+        ]
+        .map(|(id, kind)| Event {
+            id,
+            at: id * SECOND,
+            kind,
+            attributes: Default::default(),
+            json: Default::default(),
+        });
+        let last_phases = |described: &DescribeWorkflowExecutionResponse| -> Vec<Phase> {
+            let mut timeline = Timeline::of(&events, &[], 1_000 * SECOND);
+            timeline.mark_retries(described);
+            let last_spans = timeline.rows.iter().filter_map(|row| row.spans.last());
+            last_spans.map(|span| span.phase).collect()
+        };
+
+        let mut described = DescribeWorkflowExecutionResponse::default();
+        assert_eq!(last_phases(&described), [Phase::Worker, Phase::Queue]);
+
+        described.pending_workflow_task = Some(PendingWorkflowTaskInfo {
+            attempt: 3,
+            ..Default::default()
+        });
+        described.pending_nexus_operations = vec![PendingNexusOperationInfo {
+            scheduled_event_id: 5,
+            last_attempt_failure: Some(Default::default()),
+            ..Default::default()
+        }];
+        assert_eq!(last_phases(&described), [Phase::Backoff; 2]);
     }
 
     #[test]

@@ -12,3 +12,4 @@ mod auth;
 mod every_method;
 mod limits;
 mod serve;
+mod suspensions;

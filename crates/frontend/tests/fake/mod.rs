@@ -20,7 +20,7 @@ use mainstay_api::log::{
 use mainstay_api::peer::RowsRead;
 use mainstay_api::record::{
     ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, KeySecret, MemberRecord,
-    NamespaceRecord,
+    NamespaceRecord, SetAsideRecord,
 };
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{NamespaceState, ResourceExhaustedCause, TaskQueueType};
@@ -214,6 +214,22 @@ impl Service for Fake {
 
     async fn find_held_message(&self, _: Namespace) -> Result<Option<String>, Error> {
         Ok(None)
+    }
+
+    /// Only the workflow `struck` is set aside.
+    async fn find_set_aside(
+        &self,
+        namespace: Namespace,
+        workflow_id: String,
+    ) -> Result<Option<SetAsideRecord>, Error> {
+        let is_struck = workflow_id == "struck";
+        let record = SetAsideRecord {
+            namespace_id: namespace.id.clone(),
+            workflow_id,
+            reason: "a panic".into(),
+            since_ns: 7,
+        };
+        Ok(is_struck.then_some(record))
     }
 
     async fn catch_up_on_namespaces(&self) -> Result<(), Error> {

@@ -19,6 +19,7 @@ use crate::backup::release::CountDue;
 use crate::backup::remote_checkpoints::{self, CheckpointCall};
 use crate::backup::write_barrier::BarrierCall;
 use crate::cluster::alarms;
+use crate::cluster::set_aside::ReadSetAside;
 use crate::cluster::splits::verify;
 use crate::entities::calls::queries::AnswerQuery;
 use crate::entities::calls::runs::ReadRetention;
@@ -81,6 +82,7 @@ pub(crate) fn answer<R: Runtime>(
         C::History(request) => lead(node, attempt, request),
         C::Describe(request) => lead(node, attempt, request),
         C::ReadRetention(request) => lead(node, attempt, ReadRetention(request)),
+        C::ReadSetAside(named) => lead(node, attempt, ReadSetAside(named)),
         C::DescribeSchedule(named) => lead(node, attempt, DescribeSchedule(named)),
         C::ScheduleTimes(request) => lead(node, attempt, request),
         C::DescribeBatch(named) => lead(node, attempt, DescribeBatch(named)),
@@ -162,6 +164,7 @@ pub(crate) fn is_known_at(newest: u32, call: &call::Call) -> bool {
     match call {
         C::ArchiveLease(_) => newest >= features::ARCHIVE_LEASE,
         C::ReadRetention(_) => newest >= features::CLOSE_RULES,
+        C::ReadSetAside(_) => newest >= features::SET_ASIDE_LOOKUP,
         C::ReadSlotDigest(_) => newest >= features::VERIFIED_SPLITS,
         // `ClearAlarm` needs no gate: it goes only to a node that has reported an alarm.
         _ => true,

@@ -1,10 +1,19 @@
 //! Reports the workflows that are set aside. Each is reported by the leader of its shard.
 
+use std::time::Duration;
+
 use mainstay_api::admin::{GroupStatus, SetAsideWorkflow};
-use mainstay_base::Slot;
+use mainstay_api::peer::{Named, call};
+use mainstay_api::record::SetAsideRecord;
+use mainstay_base::{Slot, features};
+use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 
+use crate::metrics::SHARED_NAME;
 use crate::node::Node;
+use crate::routing::leader_calls::{self, Attempt, LeaderCall};
+use crate::state::slots::Place;
+use crate::unreadable;
 
 /// How many workflows of one shard a node's status lists at most.
 const LISTED_MAX: usize = 100;
@@ -56,6 +65,52 @@ pub(crate) fn of_group<R: Runtime>(node: &Node<R>, group: u32) -> SetAside {
         true
     });
     set_aside
+}
+
+/// Asks the leader of a workflow's shard whether the workflow is set aside. Below [`features::SET_ASIDE_LOOKUP`] the
+/// leader may not know the call, and the answer is `None`.
+pub(crate) async fn find<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: String,
+    workflow_id: String,
+) -> Result<Option<SetAsideRecord>, Error> {
+    if node.level().now() < features::SET_ASIDE_LOOKUP {
+        return Ok(None);
+    }
+
+    let call = ReadSetAside(Named {
+        namespace_id,
+        id: workflow_id,
+    });
+    let record = leader_calls::at_leader(node, call, Duration::ZERO).await?;
+    Ok((!record.workflow_id.is_empty()).then_some(record))
+}
+
+/// Reads the mark of the workflow that it names. The response is empty if there is none.
+#[derive(Clone)]
+pub(crate) struct ReadSetAside(pub(crate) Named);
+
+impl LeaderCall for ReadSetAside {
+    const NAME: &'static str = SHARED_NAME;
+    type Response = SetAsideRecord;
+
+    fn place(&self) -> Place {
+        Place::of_workflow(&self.0.namespace_id, &self.0.id)
+    }
+
+    fn message(&self) -> call::Call {
+        call::Call::ReadSetAside(self.0.clone())
+    }
+
+    async fn run<R: Runtime>(
+        self,
+        node: &Node<R>,
+        attempt: Attempt,
+    ) -> Result<SetAsideRecord, Error> {
+        let shard = node.shard(attempt.group)?;
+        let record = shard.find_set_aside(&self.0.namespace_id, &self.0.id);
+        Ok(record.map_err(unreadable)?.unwrap_or_default())
+    }
 }
 
 /// The lines of `cluster check`: one for each of the first [`NAMED_MAX`] workflows, and one that counts the rest.

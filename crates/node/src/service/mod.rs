@@ -24,6 +24,7 @@ use mainstay_api::log::{
 use mainstay_api::peer::RowsRead;
 use mainstay_api::record::{
     AccessRecord, ArchiveRecord, BackupRecord, DeploymentRecord, KeyRecord, NamespaceRecord,
+    SetAsideRecord,
 };
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
@@ -633,6 +634,13 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
 
     /// Whether every group, the metadata group included, can be used from this node.
     fn are_shards_available(&self) -> bool;
+
+    /// The mark of a workflow that is set aside; `None` if it is not, or if the feature level is too low to ask.
+    fn find_set_aside(
+        &self,
+        namespace: Namespace,
+        workflow_id: String,
+    ) -> impl Future<Output = Result<Option<SetAsideRecord>, Error>> + Send;
 
     /// The cluster as this node sees it.
     fn cluster_status(

@@ -19,7 +19,9 @@ use mainstay_api::log::{
 };
 use mainstay_api::peer;
 use mainstay_api::peer::RowsRead;
-use mainstay_api::record::{ArchiveRecord, BackupRecord, DeploymentRecord, NamespaceRecord};
+use mainstay_api::record::{
+    ArchiveRecord, BackupRecord, DeploymentRecord, NamespaceRecord, SetAsideRecord,
+};
 use mainstay_api::temporal::common::v1::{Principal, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
 use mainstay_api::temporal::worker::v1::{WorkerHeartbeat, WorkerInfo};
@@ -32,7 +34,7 @@ use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
 use crate::backup::{archived_log, release, restore_point};
-use crate::cluster::{check, member_requests, replica_planner, splits, status, upgrade};
+use crate::cluster::{check, member_requests, replica_planner, set_aside, splits, status, upgrade};
 use crate::entities::calls::queries::AnswerQuery;
 use crate::entities::calls::runs::ReadRetention;
 use crate::entities::calls::schedules::DescribeSchedule;
@@ -670,6 +672,14 @@ impl<R: Runtime> Service for Node<R> {
 
     fn are_shards_available(&self) -> bool {
         self.readiness().iter().all(|group| group.problem.is_none())
+    }
+
+    async fn find_set_aside(
+        &self,
+        namespace: Namespace,
+        workflow_id: String,
+    ) -> Result<Option<SetAsideRecord>, Error> {
+        set_aside::find(self, namespace.id.clone(), workflow_id).await
     }
 
     async fn cluster_status(&self) -> GetClusterStatusResponse {

@@ -91,6 +91,20 @@ impl Shard {
         })
     }
 
+    /// The mark of one entity, if it is set aside.
+    ///
+    /// # Errors
+    /// If the store fails or holds bytes that do not decode.
+    pub fn find_set_aside(
+        &self,
+        namespace_id: &str,
+        workflow_id: &str,
+    ) -> Result<Option<SetAsideRecord>, StorageError> {
+        let overlay = Overlay::new(self.keys(), self.store());
+        let entity = entities::key(namespace_id, workflow_id);
+        overlay.record(&overlay.keys.set_aside(&entity), WHAT)
+    }
+
     /// Visits the entities that are set aside, until `visit` answers false.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ mod queues;
 mod watch;
 mod workflow_task;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use mainstay_api::admin::{GetSuspensionsRequest, GetSuspensionsResponse};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use mainstay_api::temporal::workflow::v1::PendingChildExecutionInfo;
@@ -29,6 +29,9 @@ pub use watch::Watch;
 
 /// How many of a run's pending children are examined.
 const CHILDREN_MAX: usize = 10;
+/// How many queues of a run are examined, and how many of each child. Each takes up to two calls.
+const QUEUES_MAX: usize = 10;
+const QUEUES_OF_CHILD_MAX: usize = 1;
 /// How many of the newest events are searched for the reason and the beginning of a failure.
 const EVENTS_MAX: i32 = 100;
 
@@ -38,6 +41,8 @@ pub struct Subject<'a> {
     pub context: &'a RequestContext,
     pub run_ref: &'a RunRef,
     pub described: &'a DescribeWorkflowExecutionResponse,
+    /// Whether the findings are rendered. If only their `what` is compared, the events that explain them are not read.
+    pub is_shown: bool,
 }
 
 impl Subject<'_> {
@@ -48,26 +53,38 @@ impl Subject<'_> {
             return calls::of_run(self.described);
         }
 
-        let request = GetSuspensionsRequest {
-            namespace: self.run_ref.namespace.clone(),
-        };
-        let suspensions =
-            if_answered(with_timeout(self.ui.api.admin().get_suspensions(request))).await;
-        let suspensions = suspensions.unwrap_or_default();
-
-        let mut findings = self.own_findings(&suspensions).await;
+        // In a held namespace, each child would only repeat that.
+        let suspensions = self.suspensions().await;
+        let mut examinations = Vec::new();
         if !self.is_held(&suspensions) {
-            let mut examinations = Vec::new();
-            for child in self.described.pending_children.iter().take(CHILDREN_MAX) {
-                examinations.push(self.of_child(child, &suspensions));
+            for child in examined_children(self.described) {
+                examinations.push(self.of_child(child));
             }
-            findings.extend(join_all(examinations).await.into_iter().flatten());
         }
+
+        // These ask other nodes than the one that has described the run. A silent one must delay the page only once.
+        let own = self.own_findings(&suspensions, QUEUES_MAX);
+        let (mut findings, of_children) = join(own, join_all(examinations)).await;
+        findings.extend(of_children.into_iter().flatten());
         findings
     }
 
+    async fn suspensions(&self) -> GetSuspensionsResponse {
+        let request = GetSuspensionsRequest {
+            namespace: self.run_ref.namespace.clone(),
+            workflow_id: self.run_ref.workflow_id.clone(),
+        };
+        let response =
+            if_answered(with_timeout(self.ui.api.admin().get_suspensions(request))).await;
+        response.unwrap_or_default()
+    }
+
     /// The findings of an open run, without those of its children.
-    async fn own_findings(&self, suspensions: &GetSuspensionsResponse) -> Vec<Finding> {
+    async fn own_findings(
+        &self,
+        suspensions: &GetSuspensionsResponse,
+        queues_max: usize,
+    ) -> Vec<Finding> {
         let events = self.newest_events().await;
         let mut findings = holds::of_run(self, suspensions);
 
@@ -76,7 +93,7 @@ impl Subject<'_> {
 
         // A held or paused run hands out no task, with or without workers.
         if self.status() == Status::Running && !self.is_held(suspensions) {
-            findings.extend(queues::of_run(self).await);
+            findings.extend(queues::of_run(self, queues_max).await);
         }
 
         findings.extend(activities::of_run(self, &events));
@@ -85,11 +102,7 @@ impl Subject<'_> {
     }
 
     /// The first finding of a pending child, worded for the page of its parent.
-    async fn of_child(
-        &self,
-        child: &PendingChildExecutionInfo,
-        suspensions: &GetSuspensionsResponse,
-    ) -> Option<Finding> {
+    async fn of_child(&self, child: &PendingChildExecutionInfo) -> Option<Finding> {
         // Without a run id this is the child's current run, which differs from its first after a retry.
         let mut run_ref = RunRef {
             namespace: self.run_ref.namespace.clone(),
@@ -111,8 +124,14 @@ impl Subject<'_> {
             context: self.context,
             run_ref: &run_ref,
             described: &described,
+            is_shown: self.is_shown,
         };
-        let first = subject.own_findings(suspensions).await.into_iter().next()?;
+        let suspensions = subject.suspensions().await;
+        let findings = subject
+            .own_findings(&suspensions, QUEUES_OF_CHILD_MAX)
+            .await;
+
+        let first = findings.into_iter().next()?;
         let address = run_ref.address(self.ui);
         Some(Finding {
             badge: "Child stuck".into(),
@@ -124,12 +143,12 @@ impl Subject<'_> {
 
     /// The newest events, the newest first. They are read only if a finding needs them.
     async fn newest_events(&self) -> Vec<Event> {
-        let are_needed = workflow_task::needs_events(self.described)
-            || self
-                .described
-                .pending_activities
-                .iter()
-                .any(activities::is_failing);
+        let pending_activities = &self.described.pending_activities;
+        let has_failure = workflow_task::is_failing(self.described)
+            || pending_activities.iter().any(activities::is_failing);
+        // Only its first event tells whether a run that has not begun is a retry.
+        let are_needed =
+            workflow_task::is_delayed(self.described) || (has_failure && self.is_shown);
         if !are_needed {
             return Vec::new();
         }
@@ -148,4 +167,12 @@ impl Subject<'_> {
     fn is_held(&self, suspensions: &GetSuspensionsResponse) -> bool {
         self.ui.api.is_held() || !suspensions.hold.is_empty()
     }
+}
+
+/// The pending children of a run that are examined with it.
+fn examined_children(
+    described: &DescribeWorkflowExecutionResponse,
+) -> &[PendingChildExecutionInfo] {
+    let children = &described.pending_children;
+    &children[..children.len().min(CHILDREN_MAX)]
 }

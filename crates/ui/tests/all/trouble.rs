@@ -1,6 +1,6 @@
 //! The panel of a stuck run, on a server that is made up. So no case has to wait until a task is overdue.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use axum::body::{Body, to_bytes};
@@ -12,7 +12,7 @@ use mainstay_api::admin::{
     TaskQueueLimits,
 };
 use mainstay_api::temporal::activity::v1::ActivityOptions;
-use mainstay_api::temporal::common::v1::{ActivityType, Callback, callback};
+use mainstay_api::temporal::common::v1::{ActivityType, Callback, WorkflowExecution, callback};
 use mainstay_api::temporal::deployment::v1::{WorkerDeploymentOptions, WorkerDeploymentVersion};
 use mainstay_api::temporal::enums::v1::{
     CallbackState, EventType, PendingActivityState, PendingNexusOperationState,
@@ -28,8 +28,8 @@ use mainstay_api::temporal::taskqueue::v1::{
     PollerInfo, RateLimit, RateLimitConfig, TaskQueue, TaskQueueConfig, TaskQueueStats,
 };
 use mainstay_api::temporal::workflow::v1::{
-    CallbackInfo, PendingActivityInfo, PendingNexusOperationInfo, PendingWorkflowTaskInfo,
-    WorkflowExecutionInfo, WorkflowExecutionVersioningInfo,
+    CallbackInfo, PendingActivityInfo, PendingChildExecutionInfo, PendingNexusOperationInfo,
+    PendingWorkflowTaskInfo, WorkflowExecutionInfo, WorkflowExecutionVersioningInfo,
 };
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_ui::{Call, Config, ResponseFuture, Server, router};
@@ -51,6 +51,8 @@ struct Fake {
     queue: DescribeTaskQueueResponse,
     limits: TaskQueueLimits,
     suspensions: GetSuspensionsResponse,
+    /// The paths of the calls so far.
+    calls: Arc<Mutex<Vec<String>>>,
 }
 
 impl Fake {
@@ -76,6 +78,13 @@ impl Fake {
         self.run.workflow_execution_info.get_or_insert_default()
     }
 
+    /// How often a method was called.
+    fn count(&self, method: &str) -> usize {
+        let calls = self.calls.lock().unwrap();
+        calls.iter().filter(|path| path.ends_with(method)).count()
+    }
+
+    /// Any id gets the same run, so its children look like it.
     async fn describe_workflow_execution(
         &self,
         _: tonic::Request<DescribeWorkflowExecutionRequest>,
@@ -121,9 +130,13 @@ impl Fake {
 
     async fn get_suspensions(
         &self,
-        _: tonic::Request<GetSuspensionsRequest>,
+        request: tonic::Request<GetSuspensionsRequest>,
     ) -> Result<Response<GetSuspensionsResponse>, Status> {
-        Ok(Response::new(self.suspensions.clone()))
+        let mut suspensions = self.suspensions.clone();
+        suspensions
+            .set_aside
+            .take_if(|workflow| workflow.workflow_id != request.get_ref().workflow_id);
+        Ok(Response::new(suspensions))
     }
 
     /// The namespace has no optional feature.
@@ -181,6 +194,9 @@ impl Fake {
 
 impl Server for Fake {
     fn call(&self, request: Call) -> ResponseFuture {
+        let path = request.uri().path().to_owned();
+        self.calls.lock().unwrap().push(path);
+
         let fake = self.clone();
         Box::pin(async move {
             crate::grpc::serve!(
@@ -198,6 +214,12 @@ impl Server for Fake {
             )
         })
     }
+}
+
+/// The address of the event stream that a page opens.
+fn stream_address(page: &str) -> &str {
+    let (_, rest) = page.split_once("data-events=\"").unwrap();
+    rest.split('"').next().unwrap()
 }
 
 fn ago(seconds: u64) -> Option<Timestamp> {
@@ -242,6 +264,26 @@ fn failing(name: &str, attempt: i32) -> PendingActivityInfo {
         next_attempt_schedule_time: ahead(9_000),
         ..activity(name, 0)
     }
+}
+
+/// A run with 50 children and a failing activity in each of 50 queues, none of which is polled.
+fn large_family() -> Fake {
+    let mut fake = Fake::healthy();
+    fake.queue.pollers.clear();
+    fake.info().execution = Some(WorkflowExecution::default());
+
+    for number in 0..50 {
+        let mut pending = failing("charge", 3);
+        let options = pending.activity_options.get_or_insert_default();
+        options.task_queue.get_or_insert_default().name = format!("queue-{number}");
+        fake.run.pending_activities.push(pending);
+
+        fake.run.pending_children.push(PendingChildExecutionInfo {
+            workflow_id: format!("child-{number}"),
+            ..Default::default()
+        });
+    }
+    fake
 }
 
 #[tokio::test]
@@ -414,10 +456,10 @@ async fn what_the_server_suspends_comes_first() {
         reason: HOSTILE.into(),
         ..Default::default()
     };
-    fake.suspensions.set_aside = vec![set_aside("another")];
+    fake.suspensions.set_aside = Some(set_aside("another"));
     assert!(!fake.panel().await.contains("aside"));
 
-    fake.suspensions.set_aside.push(set_aside("order"));
+    fake.suspensions.set_aside = Some(set_aside("order"));
     assert!(
         fake.panel()
             .await
@@ -479,8 +521,7 @@ async fn a_closed_run_tells_of_its_callback_and_not_of_its_operation() {
 async fn the_stream_reports_a_change_that_only_the_queue_shows() {
     let mut fake = Fake::waiting(0);
     let page = fake.page(RUN).await;
-    let (_, rest) = page.split_once("data-events=\"").unwrap();
-    let address = rest.split('"').next().unwrap();
+    let address = stream_address(&page);
 
     let mut unchanged = fake.get(address).await.into_data_stream();
     assert!(
@@ -493,6 +534,51 @@ async fn the_stream_reports_a_change_that_only_the_queue_shows() {
     let mut changed = fake.get(address).await.into_data_stream();
     let event = changed.next().await.unwrap().unwrap();
     assert!(String::from_utf8_lossy(&event).contains("change"));
+}
+
+#[tokio::test]
+async fn a_large_family_costs_few_calls() {
+    let fake = large_family();
+    fake.page(RUN).await;
+
+    // These are ten queues of the run, and one for each of ten children.
+    assert_eq!(fake.count("/DescribeTaskQueue"), 20);
+    assert_eq!(fake.count("/GetSuspensions"), 11);
+}
+
+#[tokio::test]
+async fn the_stream_reads_no_events_and_agrees_with_the_page() {
+    const REVERSE: &str = "/GetWorkflowExecutionHistoryReverse";
+    let fake = large_family();
+
+    // This stream has seen nothing, so its first examination ends with an event.
+    let mut first = fake.get(&format!("{RUN}/events")).await.into_data_stream();
+    first.next().await.unwrap().unwrap();
+    assert_eq!(fake.count(REVERSE), 0);
+
+    let page = fake.page(RUN).await;
+    assert_eq!(fake.count(REVERSE), 11);
+    let mut unchanged = fake.get(stream_address(&page)).await.into_data_stream();
+    let event = tokio::time::timeout(Duration::from_millis(500), unchanged.next()).await;
+    assert!(event.is_err());
+}
+
+#[tokio::test]
+async fn a_child_that_is_set_aside_is_named() {
+    let mut fake = Fake::healthy();
+    fake.info().execution = Some(WorkflowExecution::default());
+    fake.run.pending_children.push(PendingChildExecutionInfo {
+        workflow_id: HOSTILE.into(),
+        ..Default::default()
+    });
+    fake.suspensions.set_aside = Some(SetAsideWorkflow {
+        workflow_id: HOSTILE.into(),
+        ..Default::default()
+    });
+
+    let finding = format!("In the child {ESCAPED}: The server has set this workflow aside.");
+    fake.assert_says(&[finding.as_str(), "users with a role in the cluster"])
+        .await;
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ pub struct Finding {
     /// Whether something fails. Otherwise it only waits.
     pub is_failure: bool,
     /// A sentence that names what is stuck. A page is refreshed when it changes, so it must not contain a time.
+    /// Nor may it depend on the events that are read only if [`super::Subject::is_shown`].
     pub what: Markup,
     pub since: Markup,
     pub why: Markup,

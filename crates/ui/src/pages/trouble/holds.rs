@@ -12,13 +12,7 @@ use crate::format::{time, time_of};
 
 pub(super) fn of_run(subject: &Subject<'_>, suspensions: &GetSuspensionsResponse) -> Vec<Finding> {
     let mut findings = Vec::new();
-
-    let workflow_id = &subject.run_ref.workflow_id;
-    let listed = suspensions
-        .set_aside
-        .iter()
-        .find(|workflow| workflow.workflow_id == *workflow_id);
-    findings.extend(listed.map(set_aside));
+    findings.extend(suspensions.set_aside.as_ref().map(set_aside));
 
     if !suspensions.hold.is_empty() {
         findings.push(held(&suspensions.hold));

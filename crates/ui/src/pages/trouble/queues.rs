@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use mainstay_api::admin::TaskQueueLimits;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion as Version;
 use mainstay_api::temporal::enums::v1::{
@@ -24,8 +24,6 @@ use crate::format::{self, count, nanos, time};
 use crate::link::Links;
 use crate::pages::{queue_limits, task_queues};
 
-/// How many of a run's queues are examined.
-const QUEUES_MAX: usize = 10;
 /// A task that waits longer than this is reported even if its queue is polled.
 const WAIT_MAX_NS: i64 = 30_000_000_000;
 
@@ -37,10 +35,14 @@ struct Wait {
     since: i64,
 }
 
-/// Examines concurrently the queues in which a run has tasks that no worker has started.
-pub(super) async fn of_run(subject: &Subject<'_>) -> Vec<Finding> {
+/// Examines concurrently the queues in which a run has tasks that no worker has started, those with the longest waits first.
+pub(super) async fn of_run(subject: &Subject<'_>, queues_max: usize) -> Vec<Finding> {
+    let mut queues = Vec::from_iter(waits(subject.described));
+    queues.sort_by_key(|(_, wait)| *wait);
+    queues.truncate(queues_max);
+
     let mut examinations = Vec::new();
-    for ((kind, name), wait) in waits(subject.described).into_iter().take(QUEUES_MAX) {
+    for ((kind, name), wait) in queues {
         examinations.push(examine(subject, kind, name, wait));
     }
     join_all(examinations).await.into_iter().flatten().collect()
@@ -95,14 +97,8 @@ async fn examine(
 ) -> Option<Finding> {
     let ui = subject.ui;
     let namespace = subject.run_ref.namespace.as_str();
-    let described = if_answered(task_queues::describe(ui, namespace, &name, kind)).await?;
-
-    // Only activities can be limited or paused.
-    let limits = if kind == TaskQueueType::Activity {
-        if_answered(queue_limits::fetch(ui, namespace, &name)).await
-    } else {
-        None
-    };
+    let described = if_answered(task_queues::describe(ui, namespace, &name, kind));
+    let (described, limits) = join(described, limits_of(subject, kind, &name)).await;
 
     let queue = Queue {
         links: subject.run_ref.links(ui),
@@ -110,10 +106,21 @@ async fn examine(
         kind,
         name,
         wait,
-        described,
-        limits: limits.unwrap_or_default(),
+        described: described?,
+        limits,
     };
     queue.finding()
+}
+
+/// A queue's limits and whether it is paused, as far as the server says.
+async fn limits_of(subject: &Subject<'_>, kind: TaskQueueType, name: &str) -> TaskQueueLimits {
+    // Only activities can be limited or paused.
+    if kind != TaskQueueType::Activity {
+        return TaskQueueLimits::default();
+    }
+
+    let limits = queue_limits::fetch(subject.ui, &subject.run_ref.namespace, name);
+    if_answered(limits).await.unwrap_or_default()
 }
 
 /// A queue in which a run has a task.

@@ -17,9 +17,14 @@ use crate::format::{self, enum_label, nanos, time, time_of};
 use crate::json::{at, integer, text};
 use crate::pages::has_failing_task;
 
-/// Whether the findings of this module may need the run's newest events.
-pub(super) fn needs_events(described: &DescribeWorkflowExecutionResponse) -> bool {
-    failing_task(described).is_some() || delayed_start(described).is_some()
+/// Whether an attempt of the run's workflow task has failed, and the task is being retried.
+pub(super) fn is_failing(described: &DescribeWorkflowExecutionResponse) -> bool {
+    failing_task(described).is_some()
+}
+
+/// Whether the run still waits for the time of its first workflow task.
+pub(super) fn is_delayed(described: &DescribeWorkflowExecutionResponse) -> bool {
+    delayed_start(described).is_some()
 }
 
 /// The pending workflow task, if an earlier attempt has failed.

@@ -77,6 +77,7 @@ impl<'a> Head<'a> {
             context,
             run_ref,
             described: &found.described,
+            is_shown: true,
         };
         head.findings = Box::pin(subject.findings()).await;
         head.retention = if_answered(retention::fetch(ui, run_ref)).await;
