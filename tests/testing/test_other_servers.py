@@ -1,16 +1,20 @@
 """Tests that use a server without faults never pass, and each SDK finds Mainstay where it looks for its server."""
 
+import os
 import platform
 import shutil
+import signal
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from programs import JAVA, TESTS, java_libraries, mainstay, start_workflow
-from support import Server, binary, free_port
+from support import Server, binary, free_port, until
 from support.long_suite import long
+from test_wrong_use import is_running
 
-linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows the connections of a process")
+linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows the connections of a process, and has setsid")
 
 JAVA_PLATFORM = f"{sys.platform}_{'amd64' if platform.machine() == 'x86_64' else 'arm64'}"
 JAVA_TEST = """
@@ -74,11 +78,42 @@ def test_a_seed_whose_tests_come_from_a_cache(tmp_path: Path) -> None:
     assert ran.returncode == 2 and "no workflow reached" in ran.stderr, ran.stdout + ran.stderr
 
 
+@linux
+def test_a_server_outside_the_process_group_ends_with_its_run(tmp_path: Path) -> None:
+    """Go's SDK starts its server so. Any other daemon stays, since the next run may need it."""
+    pretend_server(tmp_path, "temporal server start-dev")
+    # Opening a pipe blocks, and needs no further process.
+    os.mkfifo(tmp_path / "never")
+    (tmp_path / "server").write_text("read line < never\n")
+    daemon = "setsid sh -c 'echo $$ > daemon.pid; exec sleep 60' & until test -s daemon.pid; do sleep 0.01; done"
+    # The server must have told its id before it is noticed, so it gets its name only then.
+    server = "setsid sh -c 'echo $$ > server.pid; exec ./temporal server start-dev' & sleep 30"
+
+    try:
+        assert "the tests started another server" in refusal(tmp_path, f"{daemon}; {server}")
+        until(lambda: not is_running((tmp_path / "server.pid").read_text().strip()), within_s=10)
+        assert is_running((tmp_path / "daemon.pid").read_text().strip())
+    finally:
+        for file in tmp_path.glob("*.pid"):
+            if is_running(pid := file.read_text().strip()):
+                os.kill(int(pid), signal.SIGKILL)
+
+
 @long
-def test_a_link_to_mainstay_is_no_other_server(tmp_path: Path) -> None:
-    (tmp_path / "temporal-test-server").symlink_to(binary())
+@pytest.mark.parametrize("command", ["make server start-test", "temporal-codec 8081"])
+def test_a_program_of_the_project_is_no_other_server(tmp_path: Path, command: str) -> None:
+    pretend_server(tmp_path, command)
+    ran = mainstay("test", "--seeds", 1, "--", "sh", "-c", f"./{command} & {start_workflow()}; sleep 1", cwd=tmp_path)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+@long
+@pytest.mark.parametrize("install", [os.symlink, shutil.copy])
+def test_mainstay_under_the_name_of_temporal_is_no_other_server(tmp_path: Path, install: Callable) -> None:
+    install(binary(), tmp_path / "temporal-test-server")
     script = f"./temporal-test-server {free_port()} & {start_workflow()}; sleep 1"
     ran = mainstay("test", "--seeds", 1, "--", "sh", "-c", script, cwd=tmp_path)
+    (tmp_path / "temporal-test-server").unlink()
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 

@@ -75,3 +75,11 @@ impl Listener {
         self.address.port() == address.port() && (has_wildcard || self.address.ip() == address.ip())
     }
 }
+
+/// The other end of a TCP connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Peer {
+    pub address: SocketAddr,
+    /// Whether it is on this machine, be it reached by loopback or by another of the machine's addresses.
+    pub is_local: bool,
+}

@@ -13,7 +13,7 @@ use listeners::{Protocol, SocketState};
 use rustix::process::{Resource, getpgid, getrlimit};
 use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 
-use crate::{Limits, Listener, Memory, Process};
+use crate::{Limits, Listener, Memory, Peer, Process};
 
 /// Loads the selected `facts` of one process, and passes the process to `read`. `None` if there is no such process.
 fn query_process<T>(
@@ -149,7 +149,7 @@ pub fn listeners() -> Vec<Listener> {
 
 /// Always empty: `listeners` does not tell the remote address of a connection.
 #[must_use]
-pub fn peers(_processes: &[Process]) -> Vec<std::net::SocketAddr> {
+pub fn peers(_processes: &[Process]) -> Vec<Peer> {
     Vec::new()
 }
 

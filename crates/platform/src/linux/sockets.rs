@@ -11,7 +11,7 @@ use std::os::unix::net;
 use std::path::{Path, PathBuf};
 
 use super::{process_ids, read};
-use crate::{Listener, Process};
+use crate::{Listener, Peer, Process};
 
 const TCP_TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 /// The columns of a socket's two addresses in those tables.
@@ -75,13 +75,18 @@ pub fn listeners() -> Vec<Listener> {
         .collect()
 }
 
-/// The remote addresses of the TCP connections that these processes have open.
+/// The other ends of the TCP connections that these processes have open.
 #[must_use]
-pub fn peers(processes: &[Process]) -> Vec<SocketAddr> {
+pub fn peers(processes: &[Process]) -> Vec<Peer> {
     let links: Vec<String> = processes
         .iter()
         .flat_map(|process| open_links(process.id))
+        .filter(|link| link.starts_with("socket:"))
         .collect();
+    // The kernel takes milliseconds to write its tables.
+    if links.is_empty() {
+        return Vec::new();
+    }
 
     let tables = TCP_TABLES.map(read);
     tables
@@ -99,9 +104,14 @@ fn socket(line: &str) -> Option<(SocketAddr, String)> {
     endpoint(line, STATE_LISTEN, LOCAL_COLUMN)
 }
 
-/// As [`socket`], for a connected socket and its remote address.
-fn connection(line: &str) -> Option<(SocketAddr, String)> {
-    endpoint(line, STATE_ESTABLISHED, REMOTE_COLUMN)
+/// As [`socket`], for a connected socket and its other end.
+fn connection(line: &str) -> Option<(Peer, String)> {
+    let (own, _) = endpoint(line, STATE_ESTABLISHED, LOCAL_COLUMN)?;
+    let (address, link) = endpoint(line, STATE_ESTABLISHED, REMOTE_COLUMN)?;
+
+    // A connection to one of this machine's addresses also comes from that address.
+    let is_local = address.ip().is_loopback() || address.ip() == own.ip();
+    Some((Peer { address, is_local }, link))
 }
 
 fn endpoint(line: &str, wanted_state: &str, column: usize) -> Option<(SocketAddr, String)> {
@@ -191,8 +201,23 @@ mod tests {
         let server = listener.local_addr().expect("has one");
         let _client = std::net::TcpStream::connect(server).expect("connects");
 
-        assert!(peers(&[Process::own().expect("runs")]).contains(&server));
+        let peer = Peer {
+            address: server,
+            is_local: true,
+        };
+        assert!(peers(&[Process::own().expect("runs")]).contains(&peer));
         assert!(peers(&[]).is_empty());
+    }
+
+    #[test]
+    fn a_connection_to_the_address_that_it_comes_from_is_local() {
+        let is_local = |remote: &str| {
+            let line = format!("0: 010200C0:9C40 {remote}:1C41 01 0:0 0:0 0 1000 0 77");
+            connection(&line).map(|(peer, _)| peer.is_local)
+        };
+
+        assert_eq!(is_local("010200C0"), Some(true));
+        assert_eq!(is_local("020200C0"), Some(false));
     }
 
     #[test]

@@ -111,7 +111,7 @@ impl Run {
         )
         .await?;
 
-        let watch = Watch::new(running_servers, &directory.0);
+        let mut watch = Watch::new(running_servers, &directory.0);
         let began = Instant::now();
         let mut command = child::command(&flags.command, server.address);
         cache.apply(&mut command);
@@ -142,6 +142,7 @@ impl Run {
 
         // The journal is complete only when all processes and the server have ended.
         drop(child);
+        drop(watch);
         server.stop().await;
         let seen = Observation::read(&directory.0, None).map_err(unusable)?;
         Ok(Self {
