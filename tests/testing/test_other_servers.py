@@ -80,7 +80,7 @@ def test_a_seed_whose_tests_come_from_a_cache(tmp_path: Path) -> None:
 
 @linux
 def test_a_server_outside_the_process_group_ends_with_its_run(tmp_path: Path) -> None:
-    """Go's SDK starts its server so. Any other daemon stays, since the next run may need it."""
+    """Any other daemon stays, since the next run may need it."""
     pretend_server(tmp_path, "temporal server start-dev")
     # Opening a pipe blocks, and needs no further process.
     os.mkfifo(tmp_path / "never")

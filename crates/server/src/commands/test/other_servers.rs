@@ -194,8 +194,8 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// Go's SDK starts its server in a process group of its own, so that would outlive tests that are stopped. Other daemons
-/// stay: the next run may count on a database that this one has started.
+/// A server in a process group of its own, as `setsid` or `timeout` starts it, would outlive tests that are stopped. Other
+/// daemons stay: the next run may count on a database that this one has started.
 impl Drop for Watch<'_> {
     fn drop(&mut self) {
         for process in self.newer_processes() {
