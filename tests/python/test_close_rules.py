@@ -179,3 +179,15 @@ def test_a_completion_callback_goes_to_a_handler(shop: RuledClient) -> None:
 
     shop.call("RespondNexusTaskCompleted", task_token=task.task_token, response={"start_operation": {"sync_success": {}}})
     until(lambda: str(shop.call("DescribeWorkflowExecution", execution={"workflow_id": "order"}).callbacks), lambda shown: "SUCCEEDED" in shown)
+
+
+def test_a_reset_point_lasts_as_long_as_a_rule_keeps_its_run(shop: RuledClient) -> None:
+    shop.set({"mainstay.retention.ContinuedAsNew": "90d"})
+    shop.start("again", queue="again")
+    token = shop.call("PollWorkflowTaskQueue", task_queue={"name": "again"}).task_token
+    order = {"command_type": "COMMAND_TYPE_CONTINUE_AS_NEW_WORKFLOW_EXECUTION", "continue_as_new_workflow_execution_command_attributes": {}}
+    shop.call("RespondWorkflowTaskCompleted", task_token=token, commands=[order], binary_checksum="first")
+
+    successor = shop.call("DescribeWorkflowExecution", execution={"workflow_id": "again"}).workflow_execution_info
+    (point,) = successor.auto_reset_points.points
+    assert point.expire_time.seconds - successor.start_time.seconds == 90 * 86_400

@@ -30,7 +30,7 @@ pub const STATUSES: &str = "mainstay.onClose.statuses";
 /// How long a notice is retried.
 pub const GIVE_UP_AFTER: &str = "mainstay.onClose.giveUpAfter";
 /// Where a migration has moved the namespace. While it is set, the runs that close here get no notice, and no rule
-/// sets their retention.
+/// shortens their retention.
 pub const MOVED_TO: &str = "mainstay.onClose.movedTo";
 
 /// The value of [`SERVICE`] if it is not set.

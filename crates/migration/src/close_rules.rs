@@ -33,8 +33,8 @@ impl Server {
 }
 
 impl Migration {
-    /// Has the source stop obeying its rules. It makes no further notice, and keeps the runs that close for the namespace's
-    /// own retention, so that `--finish` can still compare them with their copies.
+    /// Has the source stop obeying its rules. It makes no further notice, and keeps the runs that close for at least the
+    /// namespace's own retention, so that `--finish` can still compare them with their copies.
     pub(crate) async fn suspend_source_rules(&self) -> Result<()> {
         if !self.set_moved_to(&self.options.target).await? {
             return Ok(());

@@ -6,10 +6,11 @@
 use std::ops::RangeInclusive;
 
 use mainstay_api::close_rules::{
-    self, DEFAULT_GIVE_UP_AFTER, DEFAULT_STATUSES, Data, GIVE_UP_AFTER, MOVED_TO, RETENTION_PREFIX,
-    STATUSES,
+    self, CLOSED_STATUSES, DEFAULT_GIVE_UP_AFTER, DEFAULT_STATUSES, Data, GIVE_UP_AFTER, MOVED_TO,
+    RETENTION_PREFIX, STATUSES,
 };
 use mainstay_api::migration::MARKER;
+use mainstay_api::record::migration_record::Phase;
 use mainstay_api::record::{NamespaceRecord, RunRecord};
 use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_base::features;
@@ -30,19 +31,42 @@ pub fn period_ns(text: &str, allowed: &RangeInclusive<i64>) -> Option<i64> {
         .filter(|nanos| allowed.contains(nanos))
 }
 
-/// The retention of a closed run by the most specific rule that it matches, in nanoseconds.
-pub(crate) fn retention_ns(data: &Data, run: &RunRecord) -> Option<i64> {
+/// The retention of a closed run by its rule, in nanoseconds. `None` if it gets that of its namespace.
+pub(crate) fn retention_ns(namespace: &NamespaceRecord, run: &RunRecord) -> Option<i64> {
+    let status = close_rules::status_name(run.status());
+    let by_rule = rule_ns(&namespace.data, status, &run.workflow_type)?;
+
+    let is_too_short = by_rule < namespace.retention_ns && awaits_comparison(namespace, run);
+    (!is_too_short).then_some(by_rule)
+}
+
+/// The period of the most specific rule for a status and a type, in nanoseconds.
+fn rule_ns(data: &Data, status: &str, workflow_type: &str) -> Option<i64> {
     // A namespace without a rule must not pay for the keys below.
     close_rules::retention_rules(data).next()?;
-    // A migration still has to compare the runs that close at its source with their copies.
-    if close_rules::value(data, MOVED_TO).is_some() {
-        return None;
-    }
 
-    let status = close_rules::status_name(run.status());
-    close_rules::retention_keys(status, &run.workflow_type)
+    close_rules::retention_keys(status, workflow_type)
         .iter()
         .find_map(|key| period_ns(data.get(key)?, &RETENTION_NS))
+}
+
+/// Whether a run exists on both sides of a migration, whose `--finish` has yet to compare the two. That step cannot tell a copy
+/// that the target has deleted from a run that the cutover has missed.
+fn awaits_comparison(namespace: &NamespaceRecord, run: &RunRecord) -> bool {
+    let is_at_source = close_rules::value(&namespace.data, MOVED_TO).is_some();
+    let is_copy_at_target = namespace.migration.as_ref().is_some_and(|migration| {
+        let is_unfinished = matches!(migration.phase(), Phase::Open | Phase::Finishing);
+        is_unfinished && run.start_ns <= migration.opened_ns
+    });
+    is_at_source || is_copy_at_target
+}
+
+/// The longest retention that a run of this type gets if it closes now, with any status, in nanoseconds.
+pub(crate) fn longest_retention_ns(namespace: &NamespaceRecord, workflow_type: &str) -> i64 {
+    CLOSED_STATUSES
+        .iter()
+        .filter_map(|(_, status)| rule_ns(&namespace.data, status, workflow_type))
+        .fold(namespace.retention_ns, i64::max)
 }
 
 /// The shortest time for which a closed run of the namespace may have stayed, in nanoseconds. 0 if runs are never deleted.
@@ -96,13 +120,22 @@ pub(crate) fn give_up_after_ns(data: &Data) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use mainstay_api::record::MigrationRecord;
     use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 
     use super::*;
 
-    fn data(entries: &[(&str, &str)]) -> Data {
+    const SHORT: (&str, &str) = ("mainstay.retention.Completed", "10s");
+    const LONG: (&str, &str) = ("mainstay.retention.Failed", "90d");
+
+    /// A namespace with this data, and a retention of a day.
+    fn with_data(entries: &[(&str, &str)]) -> NamespaceRecord {
         let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
-        entries.iter().map(owned).collect()
+        NamespaceRecord {
+            retention_ns: NANOS_PER_DAY,
+            data: entries.iter().map(owned).collect(),
+            ..NamespaceRecord::default()
+        }
     }
 
     fn closed(status: Status, workflow_type: &str) -> RunRecord {
@@ -115,8 +148,8 @@ mod tests {
 
     #[test]
     fn the_most_specific_valid_rule_sets_the_retention() {
-        let rules = data(&[
-            ("mainstay.retention.Completed", "10s"),
+        let rules = with_data(&[
+            SHORT,
             ("mainstay.retention.type.Order", "20s"),
             ("mainstay.retention.Failed.type.Order", "1m30s"),
             ("mainstay.retention.type.Emptied", ""),
@@ -131,21 +164,50 @@ mod tests {
         assert_eq!(seconds(Status::Completed, "Emptied"), Some(10));
         assert_eq!(seconds(Status::Completed, "Invalid"), Some(10));
         assert_eq!(seconds(Status::Failed, "Other"), None);
+    }
 
-        let mut moved = rules.clone();
-        moved.insert(MOVED_TO.into(), "shop".into());
-        assert_eq!(retention_ns(&moved, &closed(Status::Failed, "Order")), None);
+    #[test]
+    fn at_the_source_of_a_migration_a_rule_only_lengthens_the_retention() {
+        let source = with_data(&[SHORT, LONG, (MOVED_TO, "shop")]);
+        let by_rule = |status| retention_ns(&source, &closed(status, "Order"));
+
+        assert_eq!(by_rule(Status::Completed), None);
+        assert_eq!(by_rule(Status::Failed), Some(90 * NANOS_PER_DAY));
+    }
+
+    #[test]
+    fn at_the_target_no_rule_shortens_the_retention_of_a_copy_before_the_finish() {
+        let is_short = |phase: Phase, start_ns: i64| {
+            let mut target = with_data(&[SHORT]);
+            target.migration = Some(Box::new(MigrationRecord {
+                phase: phase as i32,
+                opened_ns: 100,
+                ..MigrationRecord::default()
+            }));
+            let run = RunRecord {
+                start_ns,
+                ..closed(Status::Completed, "Order")
+            };
+            retention_ns(&target, &run).is_some()
+        };
+
+        assert!(!is_short(Phase::Open, 99) && !is_short(Phase::Finishing, 99));
+        assert!(is_short(Phase::Finished, 99));
+        assert!(is_short(Phase::Open, 101));
+    }
+
+    #[test]
+    fn the_longest_retention_is_that_of_a_rule_or_of_the_namespace() {
+        let namespace = with_data(&[SHORT, LONG, ("mainstay.retention.type.Ping", "1h")]);
+        let longest_ns = |workflow_type| longest_retention_ns(&namespace, workflow_type);
+
+        assert_eq!(longest_ns("Order"), 90 * NANOS_PER_DAY);
+        assert_eq!(longest_ns("Ping"), NANOS_PER_DAY);
     }
 
     #[test]
     fn an_emptied_rule_may_have_deleted_runs_early() {
-        let shortest_ns = |entries: &[(&str, &str)]| {
-            shortest_retention_ns(&NamespaceRecord {
-                retention_ns: NANOS_PER_DAY,
-                data: data(entries),
-                ..NamespaceRecord::default()
-            })
-        };
+        let shortest_ns = |entries: &[(&str, &str)]| shortest_retention_ns(&with_data(entries));
 
         assert_eq!(shortest_ns(&[]), NANOS_PER_DAY);
         let emptied = ("mainstay.retention.Failed", "");
@@ -155,11 +217,7 @@ mod tests {
     #[test]
     fn a_notice_needs_a_target_its_status_and_a_namespace_that_is_in_charge() {
         let is_wanted = |entries: &[(&str, &str)], status, workflow_type| {
-            let namespace = NamespaceRecord {
-                data: data(entries),
-                ..NamespaceRecord::default()
-            };
-            wants_notice(&namespace, &closed(status, workflow_type))
+            wants_notice(&with_data(entries), &closed(status, workflow_type))
         };
         let url = (close_rules::URL, "https://hooks.example");
         let failures = (STATUSES, "Failed, TimedOut");

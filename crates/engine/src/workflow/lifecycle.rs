@@ -346,7 +346,7 @@ pub(crate) fn begin_retention(
     from_ns: i64,
 ) -> ApplyResult<()> {
     let namespace = tx.namespace()?;
-    let by_rule = close_rules::retention_ns(&namespace.data, &run.record)
+    let by_rule = close_rules::retention_ns(&namespace, &run.record)
         .filter(|_| tx.has(features::CLOSE_RULES));
 
     // The timer of such a run may move later, so the run stores what it follows from.
@@ -564,8 +564,15 @@ pub(crate) fn successor(
         parent.run_id.clone_from(&run.details(tx).parent_run_id);
     }
 
-    let retention_end_ns = tx.now().saturating_add(tx.namespace()?.retention_ns);
-    expire_reset_points(tx, run, retention_end_ns);
+    // The run has no status yet. A reset point that outlasts its run fails with NotFound, while one that expires before
+    // it would refuse a reset that is possible.
+    let namespace = tx.namespace()?;
+    let retention_ns = if tx.has(features::CLOSE_RULES) {
+        close_rules::longest_retention_ns(&namespace, &run.record.workflow_type)
+    } else {
+        namespace.retention_ns
+    };
+    expire_reset_points(tx, run, tx.now().saturating_add(retention_ns));
     attributes.prev_auto_reset_points = run.details(tx).reset_points.clone();
 
     if initiator == Initiator::Workflow {

@@ -5,7 +5,9 @@ use mainstay_api::close_rules::{
 };
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::log::{self, KeepRun, NexusResult, command::Op};
-use mainstay_api::temporal::common::v1::{Callback, RetryPolicy, WorkflowType, callback};
+use mainstay_api::temporal::common::v1::{
+    Callback, RetryPolicy, WorkflowExecution, WorkflowType, callback,
+};
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -128,6 +130,12 @@ impl World {
         self.calls().into_iter().filter_map(notice_of).collect()
     }
 
+    /// The run of each notice that is due, with the run that has followed it.
+    fn told_runs(&self) -> Vec<(String, String)> {
+        let ids = |notice: Notice| (notice.run_id, notice.next_run_id);
+        self.notices().into_iter().map(ids).collect()
+    }
+
     /// Ends the attempt of the oldest call that is due.
     fn respond(&mut self, outcome: Outcome) {
         let row = nexus::calls(&self.0.store).remove(0);
@@ -198,7 +206,7 @@ fn a_run_outlasts_its_retention_until_its_notice_is_accepted() {
     world.respond(Outcome::Retryable(Failure::default()));
     world.advance(3_600 * SECOND);
 
-    let [notice] = world.notices().try_into().unwrap();
+    let [notice]: [Notice; 1] = world.notices().try_into().unwrap();
     assert_eq!(notice.id(), format!("{run_id}-Terminated"));
     assert_eq!(notice.failure.unwrap().message, "enough");
     assert_eq!(world.listed(NOTICE_ATTRIBUTE).unwrap(), "\"Pending\"");
@@ -265,12 +273,10 @@ fn each_attempt_of_a_workflow_has_a_notice_of_its_own() {
     world.advance(60 * SECOND);
     let second = world.0.current("wf").unwrap().run_id;
 
-    let told: Vec<(String, String)> = world
-        .notices()
-        .into_iter()
-        .map(|notice| (notice.run_id, notice.next_run_id))
-        .collect();
-    assert_eq!(told, [(first, second.clone()), (second, String::new())]);
+    assert_eq!(
+        world.told_runs(),
+        [(first, second.clone()), (second, String::new())]
+    );
     assert_eq!(world.calls().len(), 2, "no run inherits a notice");
 }
 
@@ -289,11 +295,56 @@ fn the_deletion_of_an_open_run_waits_for_its_notice() {
     world.start();
     world.delete();
 
-    let [notice] = world.notices().try_into().unwrap();
+    let [notice]: [Notice; 1] = world.notices().try_into().unwrap();
     assert_eq!(notice.status, "Terminated");
     world.respond(Outcome::Accepted(true));
     assert!(!world.has_run());
     assert!(world.0.store.timers.is_empty());
+}
+
+#[test]
+fn a_deleted_run_waits_only_ten_minutes_for_its_notice() {
+    let mut world = World::new(&[TARGET]);
+    world.start();
+    world.terminate();
+    world.delete();
+
+    world.assert_erased_after(outbound::AFTER_DELETION_NS);
+    assert!(world.0.store.timers.is_empty() && world.0.store.tasks.is_empty());
+}
+
+#[test]
+fn a_reset_tells_the_run_that_it_ends_and_the_new_run_inherits_no_notice() {
+    let mut world = World::new(&[TARGET]);
+    let base = world.start();
+    // A reset must name an event after that of the first task.
+    world.apply(Op::SignalWorkflow(api::SignalWorkflowExecutionRequest {
+        signal_name: "s".into(),
+        ..Default::default()
+    }));
+    let reset = |request_id: &str| {
+        Op::Reset(api::ResetWorkflowExecutionRequest {
+            workflow_execution: Some(WorkflowExecution {
+                workflow_id: "wf".into(),
+                run_id: base.clone(),
+            }),
+            workflow_task_finish_event_id: 3,
+            request_id: request_id.into(),
+            ..Default::default()
+        })
+    };
+
+    world.apply(reset("first"));
+    let second = world.0.current("wf").unwrap().run_id;
+    // Now the base run has a notice among its callbacks.
+    world.apply(reset("again"));
+    let third = world.0.current("wf").unwrap();
+
+    assert_eq!(third.callback_count, 0);
+    assert_eq!(
+        world.told_runs(),
+        [(base, second.clone()), (second, third.run_id)]
+    );
 }
 
 #[test]
