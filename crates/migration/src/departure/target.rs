@@ -1,5 +1,6 @@
 //! Whether the target can take a namespace at all: its version, its static settings, and the state of its namespace.
 
+use mainstay_api::close_rules::{Data, NOTICE_PREFIX};
 use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::enums::v1::{EventType, NamespaceState};
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -145,7 +146,7 @@ impl Departure {
             api::RegisterNamespaceRequest {
                 description: info.description,
                 owner_email: info.owner_email,
-                data: info.data,
+                data: without_notices(info.data),
                 workflow_execution_retention_period: config.workflow_execution_retention_ttl
             }
         );
@@ -206,5 +207,25 @@ impl Departure {
                 self.migration.options.target
             ))),
         }
+    }
+}
+
+/// The data of a namespace without its keys about close notices. Temporal would show their secret and URL to every reader.
+fn without_notices(mut data: Data) -> Data {
+    data.retain(|key, _| !key.starts_with(NOTICE_PREFIX));
+    data
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_api::close_rules::{SECRET, URL};
+
+    use super::*;
+
+    #[test]
+    fn the_secrets_of_notices_stay_at_the_source() {
+        let data = Data::from([SECRET, URL, "team"].map(|key| (key.to_owned(), String::new())));
+
+        assert_eq!(Vec::from_iter(without_notices(data).into_keys()), ["team"]);
     }
 }
