@@ -147,6 +147,7 @@ def test_a_changed_rule_leaves_closed_runs_alone(shop: RuledClient) -> None:
     ({"mainstay.retention.completed": "1h"}, STATUSES),
     ({"mainstay.retention.Failed": "5s"}, "from 10s to 36500d"),
     ({"mainstay.onClose.uri": "http://127.0.0.1:1"}, "url, secret, taskQueue"),
+    ({"mainstay.onclose.url": "http://127.0.0.1:1"}, "begin with mainstay.onClose."),
     ({URL: "http://localhost:1/hush"}, "does not match any configured callback address"),
     ({URL: "http://127.0.0.1:1", "mainstay.onClose.taskQueue": "notices"}, "both are set"),
     ({SECRET: "hush"}, "whsec_"),

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mainstay_access::{Caller, methods};
+use mainstay_api::close_rules::{KEPT_ATTRIBUTE, NOTICE_ATTRIBUTE};
 use mainstay_api::grpc::Frame;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::{IndexedValueType as Type, NamespaceState};
@@ -39,8 +40,13 @@ const POOL: [(Type, usize); 7] = [
     (Type::KeywordList, 3),
     (Type::Text, 3),
 ];
-/// Names that Temporal's stores use themselves.
-const RESERVED: [&str; 2] = ["NamespaceId", "VisibilityTaskKey"];
+/// Names that Temporal's stores use themselves, and those by which alerts and migrations find pending notices and kept runs.
+const RESERVED: [&str; 4] = [
+    "NamespaceId",
+    "VisibilityTaskKey",
+    NOTICE_ATTRIBUTE,
+    KEPT_ATTRIBUTE,
+];
 const RESERVED_PREFIX: &str = "Temporal";
 /// How many characters of its id a deleted namespace gets appended to its name.
 const DELETED_ID_LENGTH: usize = 5;
@@ -541,6 +547,7 @@ mod tests {
         for name in ["WorkflowId", "BuildIds", "TemporalMine", "NamespaceId"] {
             assert!(is_reserved(name), "{name}");
         }
+        assert!(is_reserved("MainstayNotice") && is_reserved("MainstayKeptUntil"));
         assert!(!is_reserved("Mine"));
     }
 }

@@ -39,7 +39,7 @@ pub(crate) fn change(
 ) -> CallResult<()> {
     let changed: Vec<(&String, &String)> = given
         .iter()
-        .filter(|(key, value)| close_rules::is_key(key) && stored.get(*key) != Some(*value))
+        .filter(|(key, value)| is_meant_as_rule(key) && stored.get(*key) != Some(*value))
         .collect();
 
     for (key, value) in &changed {
@@ -71,13 +71,18 @@ pub(crate) fn change(
 
 /// Checks the form of one entry of a namespace's data. An empty value is valid, and any key that is about something else.
 pub(crate) fn entry(key: &str, value: &str) -> CallResult<()> {
-    if !close_rules::is_key(key) {
+    if !is_meant_as_rule(key) {
         return Ok(());
     }
     // Errors quote the key, and parts of some values.
     at_most("a key of the data", key.len(), "bytes", 2 * ID_LENGTH_MAX)?;
     at_most(key, value.len(), "bytes", ID_LENGTH_MAX)?;
 
+    if !close_rules::is_key(key) {
+        return Err(invalid(format!(
+            "unknown key {key:?}; the keys of notices begin with {NOTICE_PREFIX} and those of retention with {RETENTION_PREFIX}"
+        )));
+    }
     match RetentionRule::of(key, value) {
         Some(rule) => retention_rule(key, rule),
         None => notice_entry(key, value),
@@ -92,6 +97,20 @@ pub(crate) fn one_target(data: &Data) -> CallResult<()> {
         )));
     }
     Ok(())
+}
+
+/// Whether a key has one of the two prefixes, or a misspelling of one such as `mainstay.on_close.`.
+fn is_meant_as_rule(key: &str) -> bool {
+    let mut parts = key.split('.');
+    let is_ours = parts
+        .next()
+        .is_some_and(|owner| owner.eq_ignore_ascii_case("mainstay"));
+    if !is_ours {
+        return false;
+    }
+
+    let topic = parts.next().unwrap_or_default().replace(['_', '-'], "");
+    topic.eq_ignore_ascii_case("onClose") || topic.eq_ignore_ascii_case("retention")
 }
 
 fn retention_rule(key: &str, rule: RetentionRule<'_>) -> CallResult<()> {
@@ -198,6 +217,8 @@ mod tests {
             (STATUSES, "Failed, TimedOut"),
             (SECRET, ""),
             ("team", "anything"),
+            ("retention.Failed", "anything"),
+            ("mainstay.retentionOwner", "anything"),
         ] {
             assert_eq!(refusal(key, value), "", "{key}");
         }
@@ -214,6 +235,10 @@ mod tests {
             ("mainstay.retention.Failed", "9s", "from 10s to 36500d"),
             ("mainstay.retention.Failed", "soon", "from 10s to 36500d"),
             ("mainstay.onClose.uri", "x", "url, secret, taskQueue"),
+            ("mainstay.onclose.url", "x", NOTICE_PREFIX),
+            ("mainstay.on_close.url", "x", NOTICE_PREFIX),
+            ("Mainstay.Retention.Failed", "1h", RETENTION_PREFIX),
+            ("mainstay.retention", "1h", RETENTION_PREFIX),
             (STATUSES, "Failed,Cancelled", statuses),
             (GIVE_UP_AFTER, "31d", "from 10s to 30d"),
             (URL, "temporal://system", "https://"),
