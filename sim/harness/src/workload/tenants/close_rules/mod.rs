@@ -90,20 +90,19 @@ async fn watch(namespace: &Namespace, inbox: &Inbox, plan: &Plan) {
         namespace.terminate(&run).await;
     }
     let close_ns = await_close(namespace, &run).await;
+    let mut successor = None;
+    if plan.ending == Ending::Continue && close_ns.is_some() {
+        successor = successor_of(namespace, &run).await;
+    }
 
-    // From here on the server has no notice of this run left to send.
-    let retention = await_notice(namespace, &run).await;
+    let retention = await_told(namespace, inbox, &run, plan.ending).await;
     let settled_at = trace::now();
-    let is_wanted = inbox.wants(plan.ending.status());
-    ensure(
-        !is_wanted || inbox.has_heard_of(&run),
-        Invariant::ClosesAreTold,
-        || format!("the target has not heard of {run:?}, and its retention is {retention:?}"),
-    );
-
     if let (Some(close_ns), Some(retention)) = (close_ns, &retention) {
-        let may_be_longer = is_wanted || is_kept;
+        let may_be_longer = is_kept || inbox.wants(plan.ending.status());
         check_delete_time(plan, close_ns, retention, may_be_longer);
+        if is_kept {
+            check_is_kept(plan, retention);
+        }
     }
     if plan.is_refused() {
         return check_is_given_up(namespace, &run).await;
@@ -111,6 +110,38 @@ async fn watch(namespace: &Namespace, inbox: &Inbox, plan: &Plan) {
 
     let not_after = settled_at + if is_kept { KEPT_FOR } else { plan.retention() };
     await_deletion(namespace, &run, not_before, not_after).await;
+
+    if let Some(successor) = successor {
+        await_close(namespace, &successor).await;
+        await_told(namespace, inbox, &successor, Ending::Complete).await;
+    }
+}
+
+/// The run that has continued a closed one. `None` if it is deleted already.
+async fn successor_of(namespace: &Namespace, run: &WorkflowExecution) -> Option<WorkflowExecution> {
+    let mut current = WorkflowExecution {
+        workflow_id: run.workflow_id.clone(),
+        run_id: String::new(),
+    };
+    current.run_id = read_retention(namespace, &current).await?.run_id;
+    Some(current)
+}
+
+/// Waits until the server has no notice of a closed run left to send, and checks that the target has heard of the run if it
+/// should. Returns the run's retention then, or `None` if it is deleted.
+async fn await_told(
+    namespace: &Namespace,
+    inbox: &Inbox,
+    run: &WorkflowExecution,
+    ending: Ending,
+) -> Option<RunRetention> {
+    let retention = await_notice(namespace, run).await;
+    ensure(
+        !inbox.wants(ending.status()) || inbox.has_heard_of(run),
+        Invariant::ClosesAreTold,
+        || format!("the target has not heard of {run:?}, and its retention is {retention:?}"),
+    );
+    retention
 }
 
 /// Returns false if the run is gone already, as after a long fault.
@@ -173,6 +204,16 @@ fn check_delete_time(plan: &Plan, close_ns: i64, retention: &RunRetention, may_b
     let is_right = excess_ns >= -tolerance_ns && (may_be_longer || excess_ns <= tolerance_ns);
     ensure(is_right, Invariant::RetentionHolds, || {
         format!("{plan:?} has closed at {close_ns}, and its retention is {retention:?}")
+    });
+}
+
+/// Checks that the server does not intend to delete a kept run early. It would show only by luck, since a notice holds the
+/// run for nearly as long.
+fn check_is_kept(plan: &Plan, retention: &RunRetention) {
+    let kept_until_ns = nanos(retention.kept_until_time);
+    let is_kept = kept_until_ns != 0 && nanos(retention.delete_time) >= kept_until_ns;
+    ensure(is_kept, Invariant::RetentionHolds, || {
+        format!("{plan:?} is kept, and its retention is {retention:?}")
     });
 }
 

@@ -30,6 +30,7 @@ use serde_json::Value;
 use super::NAMESPACE;
 use super::closes::{Ending, REFUSED};
 use crate::client::namespace::{Namespace, named_queue, once, succeed};
+use crate::fault::recent;
 use crate::violation::{Invariant, ensure};
 
 /// The task queue of the handler.
@@ -96,8 +97,11 @@ impl Inbox {
             .entry(id.to_owned())
             .or_insert_with(|| notice.clone())
             .clone();
+        // A standby that has lost the close of a run times it out again, later.
+        let is_repetition =
+            first == notice || recent::any_since(Duration::ZERO, |fault| fault == "restore");
         ensure(
-            is_due && is_true && has_its_id && first == notice,
+            is_due && is_true && has_its_id && is_repetition,
             Invariant::NoticesAreTrue,
             || {
                 format!(
