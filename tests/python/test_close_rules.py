@@ -87,17 +87,19 @@ def test_manual_of_retention(tmp_path: Path, ruled: Server) -> None:
 
 
 def test_a_notice_has_the_outcome_and_only_named_statuses_get_one(shop: RuledClient, receiver: Receiver) -> None:
-    shop.set({**receiver.rules, "mainstay.onClose.statuses": "Completed,Failed,ContinuedAsNew"})
+    shop.set({**receiver.rules, "mainstay.onClose.statuses": "Completed,Failed,Canceled,ContinuedAsNew"})
     shop.close("terminated")
     shop.decide("done", "complete_workflow_execution", result={"payloads": [as_json({"total": 5})]})
     shop.decide("failed", "fail_workflow_execution", failure={"message": "no stock"})
+    shop.decide("canceled", "cancel_workflow_execution")
     shop.decide("again", "continue_as_new_workflow_execution")
 
-    notices = receiver.await_notices("done", "failed", "again")
+    notices = receiver.await_notices("done", "failed", "canceled", "again")
     until(lambda: shop.find("MainstayNotice = 'Pending'"), lambda pending: not pending)
     assert "terminated" not in receiver.notices()
     assert notices["done"]["result"] == {"total": 5} and notices["done"]["namespace"] == shop.namespace
     assert (notices["failed"]["status"], notices["failed"]["failure"]["message"]) == ("Failed", "no stock")
+    assert notices["canceled"]["status"] == "Canceled" and "canceledFailureInfo" in notices["canceled"]["failure"]
     successor = shop.call("DescribeWorkflowExecution", execution={"workflow_id": "again"}).workflow_execution_info.execution
     assert notices["again"]["nextRunId"] == successor.run_id != notices["again"]["runId"]
 

@@ -59,6 +59,7 @@ def check_after_release(server: Server, receiver: Receiver) -> None:
     attempts = len(receiver.attempts)
     time.sleep(2)
     assert len(receiver.attempts) == attempts, "a held cluster has sent a notice"
+    assert "is kept until" in RuledClient(server, "shop").keep("kept", "--for", "90d")
     command(server, "cluster", "release")
     check_work(server, receiver)
 

@@ -1,4 +1,4 @@
-"""A released server takes any value for the key that chooses the rules of filters, and ignores it. So does today's below its level."""
+"""A released server takes any value for the keys of rules about filters and closing runs, and ignores them. So does today's below their level."""
 
 import os
 from pathlib import Path
@@ -6,6 +6,7 @@ from pathlib import Path
 import grpc
 import pytest
 from attribute_calls import AttributeClient
+from close_rules import RuledClient
 from recording import level_of, servers, version_of
 from support import Server
 from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
@@ -49,3 +50,25 @@ def test_rules_in_the_data_hold_only_once_the_level_has_risen(tmp_path: Path) ->
         assert answers(new) == released
         done(mainstay("cluster", "upgrade", "--finalize", "--address", new.address))
         assert answers(new) == ONCE_UPGRADED
+
+
+def test_rules_about_closing_runs_hold_only_once_the_level_has_risen(tmp_path: Path) -> None:
+    data = {"mainstay.onClose.taskQueue": "notices", "mainstay.retention.Terminated": "1h", "mainstay.retention.unknown": "soon"}
+    (old,) = servers(tmp_path, False, program=OLD)
+    with old:
+        RuledClient(old, "shop").register(data).close("released")
+
+    (new,) = servers(tmp_path, False)
+    with new:
+        shop = RuledClient(new, "shop")
+        shop.close("before")
+        done(mainstay("cluster", "upgrade", "--finalize", "--address", new.address))
+        shop.close("after")
+
+        assert shop.find("MainstayNotice = 'Pending'") == ["after"]
+        assert [shop.retention_s(name) for name in ("released", "before")] == [86_400, 86_400]
+
+        # A tool may send back what the release has accepted.
+        shop.set({**data, "mainstay.onClose.taskQueue": ""})
+        shop.close("untold")
+        assert shop.retention_s("untold") == 3_600

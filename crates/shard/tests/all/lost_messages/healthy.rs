@@ -8,8 +8,8 @@ use mainstay_api::temporal::enums::v1::{
 };
 
 use super::world::{
-    HOUR, RETENTION, ResetPoint, World, cancel, complete, continue_as_new, id_in, replica, signal,
-    start_child,
+    HOUR, RETENTION, ResetPoint, SECOND, World, cancel, complete, continue_as_new, id_in, replica,
+    signal, start_child,
 };
 use super::{awaited_workflow, parent_and_child, schedule_with_workflow, sender_and_receiver};
 
@@ -40,6 +40,25 @@ fn the_run_that_took_a_signal_may_have_expired() {
     world.assert_sound();
 
     world.wait(RETENTION);
+    world.assert_sound();
+}
+
+#[test]
+fn a_short_rule_may_have_deleted_the_run_that_took_a_signal() {
+    let (mut world, sender, receiver) = sender_and_receiver();
+    world.set_rule("mainstay.retention.Completed", "10s");
+
+    // The sender's clock is ahead, so the receiver's next run seems to have been open when the signal was sent.
+    world.step_clock(200 * SECOND);
+    world.work(&sender, [signal(&receiver, "a")]);
+    world.step_clock(-200 * SECOND);
+    world.deliver();
+
+    world.work(&receiver, [complete()]);
+    world.wait(20 * SECOND);
+    assert_eq!(world.run(&receiver), None);
+
+    world.start(&receiver);
     world.assert_sound();
 }
 

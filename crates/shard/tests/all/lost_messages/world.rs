@@ -185,6 +185,23 @@ impl World {
         world
     }
 
+    /// Gives the namespace one retention rule in all shards, and the feature level that obeys it.
+    pub fn set_rule(&mut self, key: &str, period: &str) {
+        self.level = mainstay_base::features::CLOSE_RULES;
+        let namespace = NamespaceRecord {
+            id: NAMESPACE.into(),
+            name: NAMESPACE.into(),
+            revision: 2,
+            retention_ns: RETENTION,
+            data: [(key.to_owned(), period.to_owned())].into(),
+            ..Default::default()
+        };
+        for group in 1..=SHARDS {
+            let namespace = Some(namespace.clone());
+            self.at_shard(group, Op::PutNamespace(log::PutNamespace { namespace }));
+        }
+    }
+
     /// Tells all shards that the namespace is deleted.
     pub fn delete_namespace(&mut self) {
         let namespace = NamespaceRecord {
