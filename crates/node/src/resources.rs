@@ -66,12 +66,13 @@ pub struct Resources {
     pub(crate) outbound_connections: Quota,
 }
 
-/// The sizes of a node's caches, in bytes. The first three are divided among the groups.
+/// The sizes of a node's caches, in bytes. The first four are divided among the groups.
 #[derive(Clone, Copy)]
 pub(crate) struct CacheShares {
     pub(crate) log: usize,
     pub(crate) rows: usize,
     pub(crate) tasks: usize,
+    pub(crate) calls: usize,
     pub(crate) workers: usize,
     pub(crate) completion_pages: usize,
 }
@@ -149,6 +150,7 @@ impl Resources {
             log: part(16),
             rows: part(16),
             tasks: part(32),
+            calls: part(64),
             workers: part(32).max(8 << 20),
             completion_pages: part(16).max(TRANSACTION_SIZE_CEILING + (2 << 20)),
         }

@@ -392,6 +392,10 @@ fn share_caches<R: Runtime>(node: &Node<R>) {
         .task_windows
         .shard_bytes_max
         .set(Some(caches.tasks / count));
+    node.state()
+        .nexus
+        .shard_bytes_max
+        .set(Some(caches.calls / count));
 }
 
 /// Begins the work in the background that every node does.

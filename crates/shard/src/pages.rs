@@ -49,6 +49,30 @@ impl Shard {
         self.page("a task row", &self.keys().tasks(), position, limit)
     }
 
+    /// A page of the task rows with the kind, namespace and queue of `first`, from its sequence on.
+    ///
+    /// # Errors
+    /// If the store fails or holds bytes that do not decode.
+    pub fn queue_page(
+        &self,
+        first: &TaskRow,
+        limit: PageLimit,
+    ) -> Result<Page<TaskRow>, StorageError> {
+        let position = PagePosition(Some(self.keys().task(first)));
+        self.page("a task row", &self.queue_prefix(first), &position, limit)
+    }
+
+    /// The position for [`Self::task_page`] behind all task rows with the kind, namespace and queue of this one.
+    #[must_use]
+    pub fn after_queue_of(&self, row: &TaskRow) -> PagePosition {
+        PagePosition(Some(after(&self.queue_prefix(row))))
+    }
+
+    fn queue_prefix(&self, row: &TaskRow) -> Vec<u8> {
+        self.keys()
+            .tasks_of(row.kind(), &row.namespace_id, Some(row.task_queue.as_str()))
+    }
+
     /// A page of the outbox, by source slot and sequence.
     ///
     /// # Errors

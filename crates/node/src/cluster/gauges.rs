@@ -231,7 +231,11 @@ fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2], allocat
             state.task_windows.bytes(),
             Some(caches.tasks),
         ),
-        ("waiting_calls", state.nexus.calls.bytes(), None),
+        (
+            "waiting_calls",
+            state.nexus.calls.bytes(),
+            Some(caches.calls),
+        ),
         ("workers", state.workers.bytes(), Some(caches.workers)),
         (
             "completion_pages",

@@ -157,7 +157,7 @@ async fn check_task_rows<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanEr
     let serving = scan.lock()?.serving();
 
     check_pages_are_cached(scan, |position| {
-        let page = scan.shard.task_page(position, PAGE_LIMIT.get())?;
+        let page = scan.task_page(position)?;
         let rows = page.rows.into_iter();
         let served = rows.filter(|row| serving.serves(slot_of_task(row)));
         Ok(Page {
@@ -171,7 +171,7 @@ async fn check_task_rows<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanEr
 /// Looks for the rows of all pages in the cache, with a pause after each page.
 async fn check_pages_are_cached<R: Runtime>(
     scan: &RowScan<'_, R>,
-    read_page: impl Fn(&PagePosition) -> Result<Page<CachedRow>, StorageError>,
+    read_page: impl Fn(&PagePosition) -> Result<Page<CachedRow>, ScanError>,
 ) -> Result<(), ScanError> {
     let mut next = Some(PagePosition::FIRST);
     while let Some(position) = next {

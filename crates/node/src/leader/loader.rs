@@ -1,14 +1,14 @@
 //! The loader of a group: reads the tasks and messages in its rows into the leader's cache, a page at a time.
 //!
 //! A load is requested by a takeover, and whenever all tasks must be offered again: their queues have other owners, or an
-//! suspended entity was resumed.
+//! suspended entity was resumed. Between two loads it refills the windows of calls (`state::group::call_windows`).
 
 use std::time::Duration;
 
 use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::let_others_run;
 use mainstay_runtime::{Runtime, select2};
-use mainstay_shard::{METADATA_GROUP, PagePosition};
+use mainstay_shard::{METADATA_GROUP, PageLimit, PagePosition};
 use mainstay_storage::StorageError;
 
 use crate::entities::speculative_tasks;
@@ -21,7 +21,7 @@ use crate::state::group::Generation;
 const RETRY_AFTER: Knob<Duration> =
     Knob::near("leader loader: retry after", Duration::from_millis(200));
 
-/// Carries out the loads of a group until the node stops.
+/// Carries out the loads and refills of a group until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     let Some(state) = node.state().group(group) else {
         return;
@@ -29,6 +29,9 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
 
     while !node.is_stopped() {
         if let Err(error) = load_if_requested(&node, group).await {
+            groups::cannot_read(&node, group, &error);
+        }
+        if let Err(error) = refill_if_requested(&node, group).await {
             groups::cannot_read(&node, group, &error);
         }
         select2(state.load_requested.notified(), node.stopping()).await;
@@ -53,7 +56,24 @@ pub(crate) async fn load_if_requested<R: Runtime>(
     ignore_superseded(loaded)
 }
 
-/// Requests a load again that has ended early while its generation lasts.
+/// Refills the windows of calls that have room, if the cache is loaded.
+async fn refill_if_requested<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
+    let locked = node.state().lock_group(group);
+    let Some(generation) = locked
+        .filter(|locked| !locked.call_windows().hungry().is_empty())
+        .and_then(|locked| locked.loaded_generation())
+    else {
+        return Ok(());
+    };
+
+    let refilled = refill_calls(node, group, generation).await;
+    if matches!(refilled, Err(ScanError::Superseded)) {
+        retry_if_abandoned(node, group, generation).await;
+    }
+    ignore_superseded(refilled)
+}
+
+/// Requests a load again if a load or a refill has ended early while its generation lasts.
 ///
 /// A load also ends if the replica is unusable, as in a quarantine. That need not end the generation, and then no other
 /// task would request the next load.
@@ -102,7 +122,7 @@ async fn offer_tasks<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError>
 
     let mut next = Some(PagePosition::FIRST);
     while let Some(position) = next {
-        let page = scan.shard.task_page(&position, PAGE_LIMIT.get())?;
+        let page = scan.task_page(&position)?;
         let_others_run().await;
         scan.lock()?.load_tasks(page.rows, node.now());
         next = page.next;
@@ -111,6 +131,31 @@ async fn offer_tasks<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError>
     let shards = node.state().slots.placement().serving().len() as u32;
     dispatch.tell_all_offered(group, shards, owners_epoch, node.now());
     Ok(speculative_tasks::offer_speculative_again(node, group)?)
+}
+
+/// Reads one page for each window of calls that has room. One that needs more wakes the loader again, so they take turns.
+async fn refill_calls<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    generation: Generation,
+) -> Result<(), ScanError> {
+    let scan = RowScan::begin(node, group, generation)?;
+    let hungry = scan.lock()?.call_windows().hungry().clone();
+
+    for window in hungry {
+        let Some(refill) = scan.lock()?.begin_refill(&window) else {
+            continue;
+        };
+
+        let limit = PageLimit {
+            rows: refill.room.min(PAGE_LIMIT.get().rows),
+            ..PAGE_LIMIT.get()
+        };
+        let page = scan.shard.queue_page(&refill.first, limit)?;
+        let_others_run().await;
+        scan.lock()?.finish_refill(&window, page);
+    }
+    Ok(())
 }
 
 /// Files all messages of a shard in its outbox.

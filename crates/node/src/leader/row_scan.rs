@@ -3,9 +3,10 @@
 //! Rows are read without the group's lock, and anything may happen before the scan uses them. So it gets the lock only
 //! while its generation lasts and the rows are still those that it began with.
 
-use mainstay_base::Knob;
+use mainstay_api::record::TaskRow;
+use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::Runtime;
-use mainstay_shard::{PageLimit, Shard};
+use mainstay_shard::{Page, PageLimit, PagePosition, Shard};
 use mainstay_storage::StorageError;
 
 use crate::groups::UnchangedReplica;
@@ -93,5 +94,20 @@ impl<'a, R: Runtime> RowScan<'a, R> {
             .state()
             .lock_generation(self.group, self.generation);
         locked.ok_or(ScanError::Superseded)
+    }
+
+    /// Reads a page of task rows. If it ends among the spilled calls of a destination, the next page begins behind them:
+    /// a dead destination may have millions, and its window knows where to find them.
+    pub(super) fn task_page(&self, position: &PagePosition) -> Result<Page<TaskRow>, ScanError> {
+        let mut page = self.shard.task_page(position, PAGE_LIMIT.get())?;
+
+        if page.next.is_some()
+            && let Some(last) = page.rows.last()
+            && self.lock()?.call_windows().is_spilled(last)
+        {
+            sometimes!("leader cache: spilled calls skipped by a scan");
+            page.next = Some(self.shard.after_queue_of(last));
+        }
+        Ok(page)
     }
 }

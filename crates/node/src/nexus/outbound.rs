@@ -57,11 +57,28 @@ async fn carry_out<R: Runtime>(node: Node<R>, call: QueuedCall) {
 
     let queues = &node.state().nexus.calls;
     let is_still_wanted = queues.ended(&call);
-    if is_still_wanted && attempted.is_err() {
+    if is_still_wanted && attempted.is_err() && withhold_if_set_aside(&node, &call).is_none() {
         sometimes!("nexus: call put off without a result");
         node.sleep(PROPOSE_AGAIN_MAX.get()).await;
         queues.retry(call);
     }
+}
+
+/// Takes the call of an entity that is set aside out of the cache, so that it does not block its window until an operator
+/// acts. The load that follows the resumption brings it back. `None` if the call stays.
+fn withhold_if_set_aside<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Option<()> {
+    // A resumption ends the generation. So if that lasts beyond the reads, the load is still to come.
+    let generation = node.state().lock_group(call.group)?.generation();
+
+    let shard = node.shard(call.group).ok()?;
+    let row = shard.task(&call.row).ok()??;
+    let _mark = shard
+        .find_set_aside(&row.namespace_id, &row.workflow_id)
+        .ok()??;
+
+    let mut locked = node.state().lock_generation(call.group, generation)?;
+    locked.remove_call(&row);
+    Some(())
 }
 
 /// Reads a call's row, makes the call, and proposes its result. It returns an error if the row is to be looked at again, and succeeds
@@ -264,7 +281,9 @@ async fn propose_result<R: Runtime>(
             ..Command::default()
         };
         match propose::propose_here(node, call.group, command, Proposal::default()).await {
-            Ok(_) | Err(Error::NotFound(_) | Error::NamespaceNotFound(_)) => break,
+            Ok(_) | Err(Error::NamespaceNotFound(_)) => break,
+            // Usually the row is gone. It stays if its entity was set aside during the call.
+            Err(error @ Error::NotFound(_)) => return Err(error),
             // The result itself is refused, so a failure is proposed in its place.
             Err(Error::InvalidArgument(why)) => {
                 let failure = final_call_error(format!("the response cannot be stored: {why}"));

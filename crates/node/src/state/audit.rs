@@ -199,7 +199,7 @@ impl NodeState {
         audit: &mut MemoryAudit,
     ) -> Result<(), StorageError> {
         let mut tasks = BTreeSet::new();
-        let mut calls = BTreeSet::new();
+        let mut call_rows = Vec::new();
         let mut messages = BTreeSet::new();
         let mut activities = Vec::new();
         let serving = self.serving(group);
@@ -210,7 +210,7 @@ impl NodeState {
                 let is_cached = !is_claim(&row) && serving.serves(slot_of_task(&row));
                 if is_cached {
                     if outbound::is_call(&row) {
-                        calls.insert(row.sequence);
+                        call_rows.push(row.clone());
                     } else if row.sticky {
                         audit.offered.insert((group, row.sequence));
                     } else {
@@ -250,6 +250,11 @@ impl NodeState {
             }
         }
 
+        // Spilled calls wait only in their rows.
+        if let Some(locked) = self.lock_group(group) {
+            call_rows.retain(|row| !locked.call_windows().is_spilled(row));
+        }
+        let calls: BTreeSet<u64> = call_rows.iter().map(|row| row.sequence).collect();
         audit.expect(group, "call", &calls, &self.nexus.calls.sequences(group));
         let outbox = self.lock_group(group).map(|locked| locked.outbox().ids());
         audit.expect(group, "message", &messages, &outbox.unwrap_or_default());

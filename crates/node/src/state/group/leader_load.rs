@@ -3,14 +3,17 @@
 //! The loader (`leader::loader`) reads each page without the lock. An entry may delete one of its rows before the page is
 //! added, and the effect of that finds nothing to remove. So the deletions are noted while a page is on its way, and the
 //! page is added without them. The cache then has exactly the rows, however the two tasks interleave.
+//!
+//! The same holds for the page that refills a window of calls (`call_windows`) between two loads.
 
 use std::collections::BTreeSet;
 
 use mainstay_api::record::{EntityMessage, TaskRow};
 use mainstay_base::{Slot, Timestamp, sometimes};
 use mainstay_engine::MessageId;
-use mainstay_shard::{message_id, slot_of_task};
+use mainstay_shard::{Page, message_id, slot_of_task};
 
+use super::call_windows::{Refill, WindowKey};
 use super::locked::Role;
 use super::{Generation, LockedGroup};
 
@@ -20,7 +23,7 @@ pub(super) enum Load {
     Idle,
     /// The loader has not begun yet.
     Requested,
-    /// The loader reads a page.
+    /// The loader reads a page, for the load or for a refill after it.
     Running(Deletions),
 }
 
@@ -115,6 +118,40 @@ impl LockedGroup<'_> {
         self.cache.load = Load::Idle;
         self.cache.outbox.set_loaded();
         self.state.outbox_changed.notify_one();
+    }
+
+    /// Wakes the loader if a window of calls needs a refill.
+    pub(super) fn request_refills(&self) {
+        if !self.cache.call_windows.hungry().is_empty() {
+            self.state.load_requested.notify_one();
+        }
+    }
+
+    /// Begins the refill of a window of calls, unless it no longer needs one. The load must be complete.
+    pub(crate) fn begin_refill(&mut self, window: &WindowKey) -> Option<Refill> {
+        let refill = self.cache.call_windows.begin_refill(window)?;
+        self.cache.load = Load::Running(Deletions::default());
+        Some(refill)
+    }
+
+    /// Queues the page of calls that was read for a window.
+    pub(crate) fn finish_refill(&mut self, window: &WindowKey, page: Page<TaskRow>) {
+        let deleted = self.cache.load.take_deletions().task_sequences;
+        self.cache.load = Load::Idle;
+
+        let Page { mut rows, next } = page;
+        let unread_from = next.and(rows.last()).map(|last| last.sequence + 1);
+        let serving = self.serving();
+        rows.retain(|row| serving.serves(slot_of_task(row)) && !deleted.contains(&row.sequence));
+
+        self.cache
+            .call_windows
+            .finish_refill(window, &rows, unread_from);
+        for row in rows {
+            sometimes!("nexus: spilled call queued from its row");
+            self.node.nexus.calls.add(self.group, row);
+        }
+        self.request_refills();
     }
 
     /// The current generation, if this node leads and its cache must have all the rows.

@@ -9,6 +9,7 @@ use mainstay_engine::{MessageId, is_claim, outbound};
 use mainstay_shard::{Placement, ServedSlots};
 
 use super::GroupState;
+use super::call_windows::CallWindows;
 use super::leader_load::Load;
 use super::outbox::Outbox;
 use crate::lock;
@@ -37,6 +38,7 @@ pub(super) struct LeaderCache {
     pub(super) generation: Generation,
     pub(super) load: Load,
     pub(super) outbox: Outbox,
+    pub(super) call_windows: CallWindows,
 }
 
 impl LeaderCache {
@@ -46,6 +48,7 @@ impl LeaderCache {
             generation: Generation(0),
             load: Load::Idle,
             outbox: Outbox::new(placement),
+            call_windows: CallWindows::default(),
         }
     }
 
@@ -128,6 +131,7 @@ impl LockedGroup<'_> {
         self.cache.next_generation();
         self.cache.load = Load::Idle;
         self.cache.outbox.clear();
+        self.cache.call_windows = CallWindows::new(node.nexus.shard_bytes_max.get());
         node.nexus.calls.remove_group(group);
         node.task_windows.remove_group(group);
         node.dispatch.forget_local_matches(group);
@@ -165,6 +169,14 @@ impl LockedGroup<'_> {
         self.invalidate(now);
     }
 
+    pub(crate) fn generation(&self) -> Generation {
+        self.cache.generation
+    }
+
+    pub(crate) fn call_windows(&self) -> &CallWindows {
+        &self.cache.call_windows
+    }
+
     pub(crate) fn outbox(&self) -> &Outbox {
         &self.cache.outbox
     }
@@ -179,12 +191,17 @@ impl LockedGroup<'_> {
     }
 
     /// Queues a task row: for workers, or for this node if it is a call. Does nothing if it is queued already.
-    pub(super) fn add_task(&self, row: TaskRow, now: Timestamp) {
+    pub(super) fn add_task(&mut self, row: TaskRow, now: Timestamp) {
         debug_assert_ne!(row.sequence, 0, "records take the sequence 0 for no task");
         let Self { node, group, .. } = *self;
 
         match TaskCache::of(&row) {
-            TaskCache::Calls => node.nexus.calls.add(group, row),
+            TaskCache::Calls => {
+                if self.cache.call_windows.admit(&row) {
+                    node.nexus.calls.add(group, row);
+                }
+                self.request_refills();
+            }
             TaskCache::StickyQueue => node.dispatch.offer_new_row(group, row, now),
             TaskCache::Window => {
                 if node
@@ -199,11 +216,11 @@ impl LockedGroup<'_> {
     }
 
     /// Takes a task row out of its queue.
-    pub(super) fn remove_task(&self, row: &TaskRow, now: Timestamp) {
+    pub(super) fn remove_task(&mut self, row: &TaskRow, now: Timestamp) {
         let Self { node, group, .. } = *self;
 
         match TaskCache::of(row) {
-            TaskCache::Calls => node.nexus.calls.remove(group, row),
+            TaskCache::Calls => self.remove_call(row),
             TaskCache::StickyQueue => node.dispatch.retract_row(group, row, now),
             TaskCache::Window => {
                 node.task_windows.remove(group, row);
@@ -213,10 +230,20 @@ impl LockedGroup<'_> {
         }
     }
 
-    /// Whether a task row is in the leader's cache. None for the rows of which a leader keeps no list.
+    /// Takes a call out of its queue and its window. If its row stays, the next load brings it back.
+    pub(crate) fn remove_call(&mut self, row: &TaskRow) {
+        self.node.nexus.calls.remove(self.group, row);
+        self.cache.call_windows.remove(row);
+        self.request_refills();
+    }
+
+    /// Whether a task row is in the leader's cache, or known to it as spilled. None for the rows of which a leader keeps no list.
     pub(crate) fn has_task(&self, row: &TaskRow) -> Option<bool> {
         match TaskCache::of(row) {
-            TaskCache::Calls => Some(self.node.nexus.calls.contains(self.group, row)),
+            TaskCache::Calls => {
+                let is_queued = self.node.nexus.calls.contains(self.group, row);
+                Some(is_queued || self.cache.call_windows.is_spilled(row))
+            }
             TaskCache::Window => Some(self.node.task_windows.contains(self.group, row)),
             TaskCache::StickyQueue | TaskCache::None => None,
         }

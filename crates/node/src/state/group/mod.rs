@@ -7,6 +7,7 @@
 //!
 //! (Design: docs/internals/leader-cache.md.)
 
+pub(crate) mod call_windows;
 mod effects;
 mod leader_load;
 mod locked;
@@ -41,7 +42,7 @@ pub(crate) struct GroupState {
     pub(crate) leadership_changed: Notify,
     /// Notified when a leader's cache was invalidated, so that it must take the group over again.
     pub(crate) invalidated: Notify,
-    /// Notified when there is a load for the group's loader.
+    /// Notified when there is a load, or a refill of calls, for the group's loader.
     pub(crate) load_requested: Notify,
     /// Notified when the outbox may have something new to deliver.
     pub(crate) outbox_changed: Notify,

@@ -5,7 +5,7 @@ use mainstay_api::record::task_row::Kind;
 use mainstay_api::record::{EntityMessage, TaskRow};
 use mainstay_base::{RunId, Timestamp};
 use mainstay_engine::{MessageId, Note};
-use mainstay_shard::{Effect, Shard};
+use mainstay_shard::{Effect, Page, Shard};
 use mainstay_storage::MemoryState;
 
 use super::*;
@@ -120,6 +120,64 @@ fn load_adds_no_row_that_was_deleted_while_its_page_was_read() {
         [Some(false), Some(true)]
     );
     assert_eq!(group.outbox().ids(), [id(2)].into());
+}
+
+fn call(sequence: u64) -> TaskRow {
+    TaskRow {
+        kind: Kind::Callback as i32,
+        ..task(sequence)
+    }
+}
+
+/// Loads 514 calls and ends the 512 that fit into their window. Returns that window, which needs a refill.
+fn drain_window(node: &NodeState) -> call_windows::WindowKey {
+    begin_leading(node);
+    locked(node).load_tasks((1..=514).map(call).collect(), NOW);
+    locked(node).finish_load();
+    assert_eq!(node.nexus.calls.sequences(SHARD).len(), 512);
+
+    let ends = (1..=512).map(call).map(Effect::TaskRemoved);
+    node.carry_out(SHARD, ends.collect(), NOW);
+
+    let group = locked(node);
+    let window = group.call_windows().hungry().first().cloned();
+    window.expect("two calls are spilled")
+}
+
+#[test]
+fn refill_follows_the_entries_that_were_applied_while_its_page_was_read() {
+    let node = node();
+    let window = drain_window(&node);
+    let refill = locked(&node).begin_refill(&window).expect("it has room");
+    assert_eq!(refill.first, call(513));
+
+    let page = Page {
+        rows: vec![call(513), call(514)],
+        next: None,
+    };
+    let effects = vec![Effect::TaskRemoved(call(513)), Effect::TaskAdded(call(515))];
+    node.carry_out(SHARD, effects, NOW);
+    locked(&node).finish_refill(&window, page);
+
+    assert_eq!(node.nexus.calls.sequences(SHARD), [514].into());
+    assert_eq!(locked(&node).has_task(&call(515)), Some(true));
+    let refill = locked(&node).begin_refill(&window).expect("it has room");
+    assert_eq!(refill.first, call(515));
+}
+
+#[test]
+fn refill_that_a_load_has_superseded_loses_no_call() {
+    let node = node();
+    let window = drain_window(&node);
+    let mut group = locked(&node);
+    group.begin_refill(&window).expect("it has room");
+
+    group.request_load();
+    group.begin_load().expect("was requested");
+    group.finish_load();
+
+    let refill = group.begin_refill(&window).expect("it still has room");
+    assert_eq!(refill.first, call(513));
 }
 
 #[test]

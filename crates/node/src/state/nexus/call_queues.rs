@@ -1,7 +1,7 @@
 //! The outbound calls of the shards that this node leads, in one queue for each destination.
 //!
 //! Each destination has its own concurrency limit and circuit breaker, and they share nothing. So one that is slow or dead delays only
-//! the calls to itself.
+//! the calls to itself. Of a long backlog only the first calls are here (`state::group::call_windows`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -19,8 +19,8 @@ use crate::lock;
 /// How many calls to one destination a node makes at a time.
 const CONCURRENCY: Knob<usize> =
     Knob::new("nexus: concurrent calls to a destination", 128, &[1, 4]);
-/// The memory of a waiting call: 24 bytes in each of two trees, whose nodes are half full.
-const CALL_BYTES: usize = 100;
+/// The memory of a waiting call: 24 bytes in each of two trees and 8 in that of its window, whose nodes are half full.
+pub(crate) const CALL_BYTES: usize = 120;
 /// A destination that has had no call for this long is forgotten, with its failures.
 const IDLE_FOR: Knob<Duration> = Knob::new(
     "state nexus call queues: idle for",

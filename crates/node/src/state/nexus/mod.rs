@@ -6,6 +6,7 @@ pub(crate) mod pending_tasks;
 use std::sync::{Arc, Mutex};
 
 use mainstay_api::record::NexusEndpointRecord;
+use mainstay_base::Live;
 use mainstay_nexus::endpoints::Endpoints;
 use mainstay_nexus::token::SigningKey;
 
@@ -18,6 +19,8 @@ use crate::state::nexus::pending_tasks::PendingTasks;
 pub(crate) struct NexusState {
     endpoints: Mutex<Arc<Endpoints>>,
     pub(crate) calls: CallQueues,
+    /// The memory that the cached calls of one shard may take.
+    pub(crate) shard_bytes_max: Live<Option<usize>>,
     pub(crate) tasks: PendingTasks,
 }
 
