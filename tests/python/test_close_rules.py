@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 import urllib.error
 import urllib.request
 import uuid
@@ -120,6 +121,29 @@ def test_a_run_waits_for_its_notice_and_a_new_secret_signs_the_backlog(shop: Rul
     shop.set({SECRET: f"{KNOWN_SECRET},{made}"})
     assert receiver.await_notices("waits")["waits"] == refused
     until(lambda: not shop.has("waits"))
+
+
+@pytest.mark.parametrize("hangs", [False, True], ids=["dead", "hanging"])
+def test_workflows_do_not_wait_for_a_target_that_never_responds(shop: RuledClient, receiver: Receiver, hangs: bool) -> None:
+    """Notices are retried for a day, so whatever waited for one would never end here."""
+    with socket.socket() as target:
+        target.bind(("127.0.0.1", 0))
+        if hangs:
+            target.listen(200)
+        shop.set({URL: f"http://127.0.0.1:{target.getsockname()[1]}/closed"})
+
+        # These are more than a node sends to one destination at a time, and each has the ID of the one before.
+        for _ in range(140):
+            shop.decide("order", "complete_workflow_execution")
+
+        neighbour = RuledClient(shop.server, f"{shop.namespace}-neighbour").register(receiver.rules)
+        neighbour.close("told")
+        receiver.await_notices("told")
+
+        query = "ExecutionStatus = 'Completed' AND MainstayNotice = 'Pending'"
+        until(lambda: shop.call("CountWorkflowExecutions", query=query).count, lambda count: count == 140)
+        # Another test may get this port.
+        shop.set({URL: ""})
 
 
 def test_a_refused_notice_is_listed_and_counted(shop: RuledClient, receiver: Receiver) -> None:
