@@ -58,8 +58,11 @@ class Workflow:
             workflow_task_timeout={"seconds": task_timeout_s}), timeout=WITHIN_S)
 
     def signal(self) -> None:
+        self.begin_signal().result()
+
+    def begin_signal(self) -> grpc.Future:
         request = api.SignalWorkflowExecutionRequest(namespace="default", workflow_execution=self.execution, signal_name="any")
-        self.stub.SignalWorkflowExecution(request, timeout=WITHIN_S)
+        return self.stub.SignalWorkflowExecution.future(request, timeout=WITHIN_S)
 
     def send(self, update_id: str) -> grpc.Future:
         """Returns the future of the call."""
@@ -80,8 +83,15 @@ class Workflow:
         assert not call.done(), call.exception()
 
     def poll(self) -> Task:
+        return self.begin_poll().result()
+
+    def begin_poll(self) -> grpc.Future:
         request = api.PollWorkflowTaskQueueRequest(namespace="default", task_queue={"name": self.id})
-        return self.stub.PollWorkflowTaskQueue(request, timeout=WITHIN_S)
+        return self.stub.PollWorkflowTaskQueue.future(request, timeout=WITHIN_S)
+
+    def has_task(self) -> bool:
+        request = api.DescribeWorkflowExecutionRequest(namespace="default", execution=self.execution)
+        return self.stub.DescribeWorkflowExecution(request, timeout=WITHIN_S).HasField("pending_workflow_task")
 
     def poll_with(self, update_id: str, call: grpc.Future) -> Task:
         """Takes a task once the update has reached the current run."""
@@ -122,6 +132,39 @@ def has_succeeded(call: grpc.Future) -> bool:
 def flow(server: Server, workflow_id: str) -> Iterator[Workflow]:
     with grpc.insecure_channel(server.address) as channel:
         yield Workflow(WorkflowServiceStub(channel), workflow_id)
+
+
+@pytest.mark.parametrize("first", ["signal", "update"])
+def test_a_signal_that_is_being_stored_voids_no_task_that_a_worker_gets(flow: Workflow, first: str) -> None:
+    rounds = 60
+    flow.start()
+    flow.complete(flow.poll())
+
+    refusals = []
+    for number in range(rounds):
+        # In either order, the update's task and a poll meet just behind the signal.
+        if first == "signal":
+            poll = flow.begin_poll()
+            signal = flow.begin_signal()
+            call = flow.send(f"u{number}")
+        else:
+            call = flow.update(f"u{number}")
+            signal = flow.begin_signal()
+            poll = flow.begin_poll()
+
+        signal.result()
+        try:
+            flow.complete(poll.result())
+        except grpc.RpcError as refusal:
+            refusals.append(refusal.details())
+
+        # The next round needs a run without a task.
+        while not call.done() or flow.has_task():
+            if flow.has_task():
+                flow.complete(flow.poll())
+        assert has_succeeded(call)
+
+    assert not refusals, f"{len(refusals)} of {rounds} completions were refused: {set(refusals)}"
 
 
 def test_a_signal_overtakes_the_task_that_continues_as_new(flow: Workflow) -> None:

@@ -141,7 +141,9 @@ pub(crate) fn answer<R: Runtime>(
         }
         C::Offers(offers) => at_once(Ok(node_calls::receive_offers(&node, offers))),
         C::TakeQuery(take) => at_once(node_calls::take_query(&node, &take)),
-        C::TakeSpeculative(take) => at_once(node_calls::take_speculative(&node, &take)),
+        C::TakeSpeculative(take) => {
+            Box::pin(async move { local_answer(node_calls::take_speculative(&node, &take).await) })
+        }
         C::TakeNexusTask(take) => at_once(Ok(nexus::tasks::take_here(&node, &take.id))),
         C::AnswerNexusTask(answer) => at_once(nexus::tasks::answer_here(&node, answer)),
         C::DescribePermits(queue) => at_once(Ok(node

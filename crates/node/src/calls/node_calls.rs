@@ -207,11 +207,11 @@ pub(super) fn take_query<R: Runtime>(
     workflow_task::query_task(node, &pending, take.sticky).map(Maybe)
 }
 
-pub(super) fn take_speculative<R: Runtime>(
+pub(super) async fn take_speculative<R: Runtime>(
     node: &Node<R>,
     take: &peer::TakeSpeculative,
 ) -> Result<Maybe<WorkflowTask>, Error> {
-    workflow_task::give_speculative(node, take).map(Maybe)
+    workflow_task::give_speculative(node, take).await.map(Maybe)
 }
 
 /// Locks out older releases, or holds the feature level back.

@@ -304,15 +304,62 @@ fn spawn_timeout<R: Runtime>(
     });
 }
 
-/// Starts a speculative task for a worker, the `taker`, in memory only. `None` if it is gone, already started, or no
-/// longer fits its run, as when the run has closed or has got another task or event since the task was scheduled.
-pub(crate) fn start_speculative<R: Runtime>(
+/// Starts a speculative task for a worker, the `taker`. `None` if it is gone, already started, or no longer fits its
+/// run, as when the run has closed or has got another task or event since the task was scheduled.
+pub(crate) async fn start_speculative<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     run: RunId,
     id: u64,
     taker: &Taker<'_>,
 ) -> Result<Option<WorkflowTaskStarted>, Error> {
+    let Some(started) = start_in_memory(node, entity, run, id, taker)? else {
+        return Ok(None);
+    };
+
+    // Commands that are proposed from now on carry the started task, so a steady stream of them does not prolong this
+    // wait. An earlier one voids the task if it writes an event, and the worker's completion would then be refused.
+    for command in node.state().unapplied.watch(entity) {
+        // Nothing is ever sent. The channel closes when the command has its outcome.
+        let _closed = command.await;
+    }
+
+    // The run is read again even without a wait, since an earlier command may have been applied during the start.
+    let group = node.route(entity);
+    let record = node.shard(group)?.run(entity, run).map_err(unreadable)?;
+    let is_valid = node.state().leads(group)
+        && record.is_some_and(|record| has_survived(&record, &started.task));
+    if !is_valid {
+        // The updates were not sent yet. The run's next task carries them.
+        sometimes!("speculative task: void before its worker got it");
+        return Ok(None);
+    }
+    Ok(Some(started.for_worker))
+}
+
+/// A speculative task that was just started.
+struct StartedTask {
+    task: WorkflowTaskRecord,
+    for_worker: WorkflowTaskStarted,
+}
+
+/// Whether a started speculative task still fits its run, or a command that carried it has made it a normal task.
+fn has_survived(record: &RunRecord, task: &WorkflowTaskRecord) -> bool {
+    let has_become_normal = record.workflow_task.as_ref().is_some_and(|stored| {
+        stored.started_event_id == task.started_event_id
+            && stored.poll_request_id == task.poll_request_id
+    });
+    has_become_normal || speculative::fits(record, task)
+}
+
+/// Marks a speculative task as started, and arms its timeout. `None` if it is gone, already started, or no longer fits.
+fn start_in_memory<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    run: RunId,
+    id: u64,
+    taker: &Taker<'_>,
+) -> Result<Option<StartedTask>, Error> {
     let updates = &node.state().updates;
     // This lock keeps the run's updates and its task from changing between the read of the run and the start.
     let _settling = updates.settling(run);
@@ -332,20 +379,20 @@ pub(crate) fn start_speculative<R: Runtime>(
     let limits =
         crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now());
     let now = event_time(node, entity)?;
-    let started = speculative::start(entity, &record, &mut task, taker, now, &limits);
+    let for_worker = speculative::start(entity, &record, &mut task, taker, now, &limits);
 
     let timeout_ns = task
         .timeout_ns
         .max(mainstay_base::limits::ATTEMPT_TIME_MIN_NS);
     let timeout = Duration::from_nanos(timeout_ns.unsigned_abs());
     spawn_timeout(node, entity, run, &task, timeout);
-    updates.replace_task(entity, run, task);
+    updates.replace_task(entity, run, task.clone());
     node.state().dispatch.started_speculative(id);
-    Ok(Some(started))
+    Ok(Some(StartedTask { task, for_worker }))
 }
 
 /// Starts the speculative task that waiting updates need, for the worker that just completed a task.
-pub(crate) fn start_speculative_inline<R: Runtime>(
+pub(crate) async fn start_speculative_inline<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     run: RunId,
@@ -374,7 +421,7 @@ pub(crate) fn start_speculative_inline<R: Runtime>(
         sticky: true,
         target: None,
     };
-    start_speculative(node, entity, run, task.speculative_id, &taker)
+    start_speculative(node, entity, run, task.speculative_id, &taker).await
 }
 
 /// The error for an update whose run closed before the update was accepted.

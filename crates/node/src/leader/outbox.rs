@@ -27,6 +27,7 @@ use crate::metrics::message_operation;
 use crate::node::Node;
 use crate::routing::{full_disks, propose};
 use crate::state::group::outbox::{Batch, Outbox};
+use crate::state::unapplied::ids_of;
 
 /// The most bytes of messages in one batch. A larger message travels by itself.
 const BATCH_BYTES: Knob<usize> = Knob::new("outbox: bytes of a batch", 1 << 20, &[64, 1_024]);
@@ -329,8 +330,11 @@ async fn acknowledge<R: Runtime>(
         ..Command::default()
     };
     // An outcome may change its sender's run, so apply must know of the speculative tasks in the leader's memory.
+    // One that starts later waits until the outcomes are applied.
+    let unapplied = node.state().unapplied.list(senders.iter().map(ids_of));
     node.state().updates.attach_of(&mut command, &senders);
     propose::propose(node, source, command).await?;
+    drop(unapplied);
 
     // A sender that is suspended, as after a failure in apply, has not taken its outcomes, so its messages are still in
     // the outbox. They are parked, that is held back for a pause, or they would be delivered again at once. `None`

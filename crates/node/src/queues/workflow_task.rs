@@ -89,13 +89,13 @@ pub(crate) async fn take_speculative<R: Runtime>(
     let key = take.offer.as_ref().and_then(|offer| offer.key);
     let leader = key.unwrap_or_default().node;
     if leader == node.id() {
-        return give_speculative(node, &take);
+        return give_speculative(node, &take).await;
     }
     take_at(node, leader, call::Call::TakeSpeculative(take)).await
 }
 
 /// Starts a speculative task of this node that a poller took, here or at another node. None if it is gone.
-pub(crate) fn give_speculative<R: Runtime>(
+pub(crate) async fn give_speculative<R: Runtime>(
     node: &Node<R>,
     take: &TakeSpeculative,
 ) -> Result<Option<WorkflowTask>, Error> {
@@ -117,7 +117,7 @@ pub(crate) fn give_speculative<R: Runtime>(
         sticky: take.sticky,
         target: target.as_ref(),
     };
-    let started = speculative_tasks::start_speculative(node, &entity, run, id, &taker)?;
+    let started = speculative_tasks::start_speculative(node, &entity, run, id, &taker).await?;
     started.map(|started| task_of(node, started)).transpose()
 }
 
@@ -366,7 +366,8 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     let mut next_task = completed.workflow_task;
     if next_task.is_none() && answers.wants_next {
         next_task =
-            speculative_tasks::start_speculative_inline(node, &entity, run, &answers.identity)?;
+            speculative_tasks::start_speculative_inline(node, &entity, run, &answers.identity)
+                .await?;
     }
 
     // After a heartbeat the worker still has the updates of this task, so the next one does not carry them again.

@@ -30,6 +30,7 @@ use crate::routing::{
     command_gate, deleted_activities, discarded, limits, reads, reserved_polls, version_facts,
 };
 use crate::state::slots::Place;
+use crate::state::unapplied::workflows_of;
 
 /// The target of spans that belong to traces.
 const TRACE: &str = "mainstay::trace";
@@ -362,6 +363,9 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
     mut command: Command,
     proposal: Proposal,
 ) -> impl Future<Output = Result<Reply, Error>> + Send {
+    // A speculative task that starts from now on may be unknown to this command, and so must wait for its outcome.
+    let unapplied = node.state().unapplied.list(workflows_of(&command));
+
     // Apply sees only the entry. So the command gets the speculative tasks that it may concern, and names the waiting
     // polls for which apply is to start its new tasks at once.
     node.state().updates.attach(&mut command);
@@ -397,12 +401,12 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
         let in_flight = InFlight::begin(node, is_new_work);
         let consensus = node.group(group)?;
         let outcome = match reserved {
-            None => answered(
-                node,
-                group,
-                consensus.propose_in(term, entry).instrument(span).await,
-                subject,
-            ),
+            None => {
+                let proposed = consensus.propose_in(term, entry).instrument(span).await;
+                let answer = answered(node, group, proposed, subject);
+                drop(unapplied);
+                answer
+            }
             Some(reserved) => {
                 // Pollers wait for the result too, so the proposal must go on if its caller goes away.
                 let node = node.clone();
@@ -414,6 +418,8 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
                         consensus.propose_in(term, entry).await,
                         subject,
                     );
+                    drop(unapplied);
+
                     // Give the tasks that apply has started to their polls. The other reserved polls wait again.
                     reserved.settle(answer.as_mut().ok());
                     answer

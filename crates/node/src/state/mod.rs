@@ -36,6 +36,7 @@ pub(crate) mod run_watchers;
 pub(crate) mod slots;
 pub(crate) mod spare_polls;
 pub(crate) mod task_windows;
+pub(crate) mod unapplied;
 pub(crate) mod unwanted_attempts;
 pub(crate) mod updates;
 pub(crate) mod version_polls;
@@ -89,6 +90,7 @@ pub(crate) struct NodeState {
     pub(crate) queries: PendingQueries,
     pub(crate) nexus: nexus::NexusState,
     pub(crate) updates: Updates,
+    pub(crate) unapplied: unapplied::UnappliedCommands,
     /// The namespaces.
     pub(crate) registry: Arc<Registry>,
     pub(crate) meter: Meter,
@@ -173,6 +175,7 @@ impl NodeState {
             queries: PendingQueries::default(),
             nexus: nexus::NexusState::default(),
             updates: Updates::default(),
+            unapplied: unapplied::UnappliedCommands::default(),
             registry,
             meter: Meter::default(),
             configured: queue_configs::QueueConfigs::default(),

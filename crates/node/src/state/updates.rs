@@ -34,6 +34,7 @@ use tokio::sync::Notify;
 use crate::lock;
 use crate::state::history_end::HistoryEnd;
 use crate::state::outcome_batch::LastOutcomeBatch;
+use crate::state::unapplied::workflows_of;
 
 /// How many tasks in a row carry an update for which no caller waits. It is more than one, since an SDK has no call
 /// open for a moment whenever it renews its long poll.
@@ -666,31 +667,19 @@ impl Updates {
             return;
         }
 
-        let key = |namespace_id: &str, workflow_id: &str| EntityKey {
-            namespace_id: namespace_id.to_string(),
-            workflow_id: workflow_id.to_string(),
-        };
-        command.speculative_tasks = match &command.op {
-            Some(Op::FireTimers(fire)) => {
-                let entities = fire
-                    .rows
-                    .iter()
-                    .map(|row| key(&row.namespace_id, &row.workflow_id))
-                    .collect();
-                tasks_of_all(&tracked, &entities)
-            }
-            Some(Op::DeliverMessages(deliver)) => {
-                let entities = deliver
-                    .messages
-                    .iter()
-                    .map(|message| key(&message.namespace_id, &message.workflow_id))
-                    .collect();
-                tasks_of_all(&tracked, &entities)
-            }
-            // The outbox has already added the tasks of the workflows that get these outcomes.
-            Some(Op::AcknowledgeMessages(_)) => return,
-            _ => tasks_of(&tracked, &EntityKey::of(command)),
-        };
+        // The outbox has already added the tasks of the workflows that get these outcomes.
+        if matches!(command.op, Some(Op::AcknowledgeMessages(_))) {
+            return;
+        }
+
+        let entities: BTreeSet<EntityKey> = workflows_of(command)
+            .into_iter()
+            .map(|(namespace_id, workflow_id)| EntityKey {
+                namespace_id: namespace_id.to_string(),
+                workflow_id: workflow_id.to_string(),
+            })
+            .collect();
+        command.speculative_tasks = tasks_of_all(&tracked, &entities);
     }
 
     /// Adds to a command the speculative tasks of these workflows, which sent the messages that the command
