@@ -72,6 +72,13 @@ def test_a_server_that_was_running_before(tmp_path: Path, source: Server) -> Non
     assert f"the tests connected to another server, at {source.address}" in refusal(tmp_path, script)
 
 
+@long
+@linux
+def test_a_socket_that_connects_long_after_it_was_opened(tmp_path: Path, source: Server) -> None:
+    code = f"import socket, time; s = socket.socket(); time.sleep(2); s.connect(('127.0.0.1', {source.port})); time.sleep(10)"
+    assert f"another server, at {source.address}" in refusal(tmp_path, f'{sys.executable} -c "{code}"')
+
+
 def test_a_seed_whose_tests_come_from_a_cache(tmp_path: Path) -> None:
     script = f"echo >> runs; test $(wc -l < runs) -gt 2 || {start_workflow()}"
     ran = mainstay("test", "--seeds", 1, "--", "sh", "-c", script, cwd=tmp_path)

@@ -20,7 +20,7 @@ use linux as system;
 use macos as system;
 pub use system::{
     description, file_system, is_hangup_ignored, is_on_writable_device, listeners, machine_memory,
-    peers, process_ids, socket_address, with_short_path,
+    open_sockets, peers, process_ids, socket_address, with_short_path,
 };
 
 /// A process of this machine.
@@ -74,6 +74,13 @@ impl Listener {
         let has_wildcard = self.address.ip().is_unspecified() || address.ip().is_unspecified();
         self.address.port() == address.port() && (has_wildcard || self.address.ip() == address.ip())
     }
+}
+
+/// A socket of any kind that a process has open.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Socket {
+    /// The system's name for it, which no other open socket has.
+    pub name: String,
 }
 
 /// The other end of a TCP connection.

@@ -1,5 +1,6 @@
 //! macOS, through `sysinfo` and `listeners`. It has no control groups.
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::fs::symlink;
@@ -13,7 +14,7 @@ use listeners::{Protocol, SocketState};
 use rustix::process::{Resource, getpgid, getrlimit};
 use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 
-use crate::{Limits, Listener, Memory, Peer, Process};
+use crate::{Limits, Listener, Memory, Peer, Process, Socket};
 
 /// Loads the selected `facts` of one process, and passes the process to `read`. `None` if there is no such process.
 fn query_process<T>(
@@ -147,9 +148,15 @@ pub fn listeners() -> Vec<Listener> {
         .collect()
 }
 
+/// Always empty, since [`peers`] could tell nothing about them.
+#[must_use]
+pub fn open_sockets(_processes: &[Process]) -> BTreeSet<Socket> {
+    BTreeSet::new()
+}
+
 /// Always empty: `listeners` does not tell the remote address of a connection.
 #[must_use]
-pub fn peers(_processes: &[Process]) -> Vec<Peer> {
+pub fn peers(_sockets: &BTreeSet<Socket>) -> Vec<Peer> {
     Vec::new()
 }
 

@@ -10,7 +10,7 @@ use std::path::Path;
 
 pub use mounts::{file_system, is_on_writable_device};
 pub use process::{is_hangup_ignored, process_ids};
-pub use sockets::{listeners, peers, socket_address, with_short_path};
+pub use sockets::{listeners, open_sockets, peers, socket_address, with_short_path};
 
 /// The distribution, the kernel and the memory of this machine, a line each.
 #[must_use]

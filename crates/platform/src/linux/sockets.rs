@@ -1,5 +1,6 @@
 //! The TCP listeners and connections of this machine, and the addresses of Unix sockets.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
@@ -11,7 +12,7 @@ use std::os::unix::net;
 use std::path::{Path, PathBuf};
 
 use super::{process_ids, read};
-use crate::{Listener, Peer, Process};
+use crate::{Listener, Peer, Process, Socket};
 
 const TCP_TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 /// The columns of a socket's two addresses in those tables.
@@ -75,26 +76,27 @@ pub fn listeners() -> Vec<Listener> {
         .collect()
 }
 
-/// The other ends of the TCP connections that these processes have open.
+/// The sockets that these processes have open.
 #[must_use]
-pub fn peers(processes: &[Process]) -> Vec<Peer> {
-    let links: Vec<String> = processes
+pub fn open_sockets(processes: &[Process]) -> BTreeSet<Socket> {
+    processes
         .iter()
         .flat_map(|process| open_links(process.id))
         .filter(|link| link.starts_with("socket:"))
-        .collect();
-    // The kernel takes milliseconds to write its tables.
-    if links.is_empty() {
-        return Vec::new();
-    }
+        .map(|name| Socket { name })
+        .collect()
+}
 
+/// The other ends of the TCP connections among these sockets. The kernel takes about 10 ms to write its tables, however
+/// few connections there are.
+#[must_use]
+pub fn peers(sockets: &BTreeSet<Socket>) -> Vec<Peer> {
     let tables = TCP_TABLES.map(read);
     tables
         .iter()
         .flat_map(|table| table.lines())
         .filter_map(connection)
-        .filter(|(_, link)| links.contains(link))
-        .map(|(peer, _)| peer)
+        .filter_map(|(peer, name)| sockets.contains(&Socket { name }).then_some(peer))
         .collect()
 }
 
@@ -205,8 +207,9 @@ mod tests {
             address: server,
             is_local: true,
         };
-        assert!(peers(&[Process::own().expect("runs")]).contains(&peer));
-        assert!(peers(&[]).is_empty());
+        let own_sockets = open_sockets(&[Process::own().expect("runs")]);
+        assert!(peers(&own_sockets).contains(&peer));
+        assert!(peers(&open_sockets(&[])).is_empty());
     }
 
     #[test]

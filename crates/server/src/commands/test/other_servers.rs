@@ -9,7 +9,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use mainstay_platform::{Listener, Peer, Process, listeners, peers, process_ids};
+use mainstay_platform::{
+    Listener, Peer, Process, Socket, listeners, open_sockets, peers, process_ids,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::child::quoted;
@@ -23,6 +25,8 @@ const TEMPORAL_PORT: u16 = 7233;
 /// up to [`PAUSE_MAX`], so that the watch leaves the CPU to the tests.
 const PAUSE_PER_LOOK: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How often the peers of the same sockets are read again. A socket may not have been connected yet the last time.
+const PEERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A server that the tests have used, and that injects no faults.
 #[derive(Debug, thiserror::Error)]
@@ -80,6 +84,9 @@ pub struct Watch<'a> {
     older: BTreeSet<u32>,
     /// The addresses with Temporal's port whose listener was examined. That reads the open files of all processes.
     examined: BTreeSet<SocketAddr>,
+    /// The sockets whose peers were read last, and when.
+    checked_sockets: BTreeSet<Socket>,
+    checked_at: Instant,
 }
 
 impl<'a> Watch<'a> {
@@ -92,6 +99,8 @@ impl<'a> Watch<'a> {
             variable,
             older: process_ids().into_iter().collect(),
             examined: BTreeSet::new(),
+            checked_sockets: BTreeSet::new(),
+            checked_at: Instant::now(),
         }
     }
 
@@ -116,13 +125,28 @@ impl<'a> Watch<'a> {
             return Some(server);
         }
 
-        for peer in peers(&members) {
+        for peer in self.peers_to_check(&members) {
             let address = peer.address;
             if self.running_servers.is_reached_at(peer) || self.is_later_server(address, group) {
                 return Some(OtherServer::Connected { address });
             }
         }
         None
+    }
+
+    /// The peers of these processes, or none if all their sockets were checked lately. Reading the peers costs many times
+    /// as much as the rest of a look.
+    fn peers_to_check(&mut self, members: &[Process]) -> Vec<Peer> {
+        let sockets = open_sockets(members);
+        let has_new_socket = !sockets.is_subset(&self.checked_sockets);
+        let is_due = !sockets.is_empty() && self.checked_at.elapsed() >= PEERS_INTERVAL;
+        if !has_new_socket && !is_due {
+            return Vec::new();
+        }
+
+        self.checked_sockets = sockets;
+        self.checked_at = Instant::now();
+        peers(&self.checked_sockets)
     }
 
     /// The processes that have started since the run began.
