@@ -34,6 +34,8 @@ from support import Server, binary, dev_cluster_port, free_port
 
 DESK = dict(width=1280, height=800)
 PHONE = dict(width=360, height=740, mobile=True)
+SHARDS = 12
+"""By default their number depends on the machine's cores."""
 MANUAL = Path(__file__).parents[2] / "docs/using/ui.md"
 WHOLE = ("workflow", "stuck-task", "stuck-queue", "stuck-whole", "namespace")
 """These pages are drawn to their end, and the others as far as the screen goes."""
@@ -121,7 +123,7 @@ def draw(browser: Chromium, ui: str, into: Path) -> None:
 def cluster(scratch: Path):
     """Three nodes on this machine; gives where the first one's pages are."""
     first = dev_cluster_port()
-    command = [binary(), "cluster", "dev", "--nodes", "3", "--port", str(first), "--data-dir", str(scratch)]
+    command = [binary(), "cluster", "dev", "--nodes", "3", "--shards", str(SHARDS), "--port", str(first), "--data-dir", str(scratch)]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     try:
         for line in process.stdout:
@@ -137,7 +139,7 @@ def draw_cluster(browser: Chromium, into: Path) -> None:
     with tempfile.TemporaryDirectory() as scratch, cluster(Path(scratch)) as ui:
         for colours in ("light", "dark"):
             page = browser.page(width=1280, height=525, dark=colours == "dark")
-            page.go(f"{ui}/cluster").until("document.querySelectorAll('.map .leads').length >= 17")
+            page.go(f"{ui}/cluster").until(f"document.querySelectorAll('.map .leads').length > {SHARDS}")
             page.screenshot(into / f"cluster-desk-{colours}.png")
 
 
