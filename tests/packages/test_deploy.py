@@ -49,7 +49,7 @@ def test_dashboard_and_alerts_ask_for_metrics_that_exist() -> None:
     assert len(asked) > 30
     for expression in asked:
         # Without what is in brackets of any kind that holds labels, and without numbers.
-        bare = re.sub(r"\{[^}]*\}|\[[^]]*\]|(by|on) \([^)]*\)|mainstay:|\b[\d.]+\b", " ", expression)
+        bare = re.sub(r"\{[^}]*\}|\[[^]]*\]|(by|on) \([^)]*\)|offset \w+|mainstay:|\b[\d.]+\b", " ", expression)
         names = {OF_HISTOGRAMS.sub("", name) if OF_HISTOGRAMS.sub("", name) in known else name for name in re.findall(r"[a-z_]\w*", bare)}
         assert names - WORDS <= known, expression
         assert names - WORDS, expression

@@ -200,8 +200,9 @@ groups:
           summary: "Close notices of {{ $labels.namespace }} that are overdue: {{ $value }}"
           description: "Their target does not accept them. Describe a run that `MainstayNotice = 'Pending'` lists to see why."
 
+      # A node's series of a quiet namespace may begin above 0, which `increase` does not see.
       - alert: MainstayNoticesGivenUp
-        expr: sum by (job, namespace) (increase(mainstay_close_notices_given_up_total{job=~".*"}[1h])) > 0
+        expr: sum by (job, namespace) (increase(mainstay_close_notices_given_up_total{job=~".*"}[1h]) > 0 or (mainstay_close_notices_given_up_total{job=~".*"} unless last_over_time(mainstay_close_notices_given_up_total{job=~".*"}[1h] offset 1h))) > 0
         labels: { severity: warning }
         annotations:
           summary: "Close notices of {{ $labels.namespace }} were given up in the last hour"
