@@ -179,7 +179,12 @@ fn allowed_url(url: &str, namespace_id: &str, service: &impl Service) -> CallRes
     service
         .nexus_endpoints()
         .check_new_callback(url, namespace_id, &service.nexus_settings())
-        .map_err(|why| invalid(format!("{URL}: {}", why.replace(url, &redact::url(url)))))
+        .map_err(|why| {
+            let why = why.replace(url, &redact::url(url));
+            invalid(format!(
+                "{URL}: {why}; the allowlist is the server's setting callback.allowedAddresses"
+            ))
+        })
 }
 
 /// A refusal whose text does not name the key, with the key before it.
