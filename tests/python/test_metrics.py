@@ -96,7 +96,8 @@ def port():
 def own(tmp_path_factory, port):
     scratch = tmp_path_factory.mktemp("metrics")
     log = scratch / "server.log"
-    with Server("--metrics-port", str(port), "--log-format", "json", "--log-slow-ms", "1", data_dir=scratch / "data",
+    with_notices = ("--namespace", "noticed", "--namespace-data", "noticed:mainstay.onClose.taskQueue=notices")
+    with Server("--metrics-port", str(port), "--log-format", "json", "--log-slow-ms", "1", *with_notices, data_dir=scratch / "data",
                 log=log, level="info") as server:
         server.log_path = log
         yield server
@@ -154,6 +155,8 @@ async def load(address: str) -> None:
 
 async def test_what_is_documented_is_there_and_nothing_else(own, port):
     await load(own.address)
+    # A job counts the notices every 15 seconds.
+    await eventually(lambda: "mainstay_close_notices" in families(get(port, "/metrics")[1]))
     status, text = get(port, "/metrics")
     assert status == 200
     shown, known = families(text), documented()
