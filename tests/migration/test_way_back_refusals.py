@@ -178,6 +178,28 @@ async def test_what_only_a_description_shows_blocks(ends: Ends) -> None:
             assert "all nodes of the cluster are upgraded" in (await back("--dry-run", code=1)).stderr
 
 
+@long
+async def test_a_pending_notice_blocks_and_close_rules_are_losses(ends: Ends) -> None:
+    old = ends.mainstay
+    secret = "whsec_" + "c2VjcmV0" * 4
+    rules = {"mainstay.onClose.taskQueue": "notices", "mainstay.onClose.secret": secret, "mainstay.retention.Failed": "90d"}
+    old.call("UpdateNamespace", update_info={"data": rules})
+    start(old, "told")
+    old.call("TerminateWorkflowExecution", workflow_execution={"workflow_id": "told"})
+    assert not mainstay("workflow", "keep", "-w", "told", "-n", old.namespace, "--address", ends.source.address).returncode
+
+    outcome = await ends.back("--dry-run", code=1)
+    assert "close notice is not delivered yet" in outcome.findings("blockers")["told"]
+    losses = str(outcome.report["losses"])
+    assert all(text in losses for text in ["no close notices", "retention by status and type", "kept runs"]), losses
+
+    task = until(lambda: old.call("PollNexusTaskQueue", task_queue={"name": "notices"}).task_token)
+    old.call("RespondNexusTaskCompleted", task_token=task, response={"start_operation": {"sync_success": {}}})
+    until(lambda: not old.call("CountWorkflowExecutions", query="MainstayNotice = 'Pending'").count)
+    await ends.back(*CUTOVER)
+    assert has_run(ends.temporal, "told") and secret not in str(ends.temporal.call("DescribeNamespace"))
+
+
 async def test_the_targets_own_work_is_never_replaced(ends: Ends) -> None:
     old, new = ends.mainstay, register(ends.target, ends.mainstay.namespace)
     for client in (old, new):

@@ -9,6 +9,7 @@ from datetime import datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import grpc
+from google.protobuf import json_format
 from plain_client import PlainClient
 from support import Server, until
 from test_backups import done, mainstay
@@ -57,8 +58,10 @@ class _Handler(BaseHTTPRequestHandler):
         signed = f"{self.headers['webhook-id']}.{self.headers['webhook-timestamp']}.".encode() + body
         signature = "v1," + base64.b64encode(hmac.digest(key, signed, "sha256")).decode()
 
-        status = self.server.status if signature in self.headers["webhook-signature"].split() else 401
-        self.server.attempts.append((status, json.loads(body)))
+        notice = json.loads(body)
+        is_genuine = signature in self.headers["webhook-signature"].split() and notice["id"] == self.headers["webhook-id"]
+        status = self.server.status if is_genuine else 401
+        self.server.attempts.append((status, notice))
         self.send_response(status)
         self.send_header("content-length", "0")
         self.end_headers()
@@ -89,12 +92,19 @@ class RuledClient(PlainClient):
         self.start(workflow_id, kind=kind)
         self.terminate(workflow_id)
 
-    def decide(self, workflow_id: str, command: str, **attributes: object) -> None:
+    def decide(self, workflow_id: str, command: str, /, **attributes: object) -> None:
         """Starts a workflow, and responds to its first task with one command, such as `fail_workflow_execution`."""
         self.start(workflow_id, queue=workflow_id)
-        token = self.call("PollWorkflowTaskQueue", task_queue={"name": workflow_id}).task_token
+        self.respond(workflow_id, command, **attributes)
+
+    def respond(self, queue: str, command: str, /, **attributes: object) -> None:
+        """Responds to the next workflow task of a queue with one command."""
+        token = self.call("PollWorkflowTaskQueue", task_queue={"name": queue}).task_token
         order = {"command_type": f"COMMAND_TYPE_{command.upper()}", f"{command}_command_attributes": attributes}
         self.call("RespondWorkflowTaskCompleted", task_token=token, commands=[order])
+
+    def history_json(self, workflow_id: str) -> str:
+        return json_format.MessageToJson(self.call("GetWorkflowExecutionHistory", execution={"workflow_id": workflow_id}).history)
 
     def has(self, workflow_id: str) -> bool:
         try:

@@ -14,6 +14,7 @@ import pytest
 from close_rules import ALLOWS_LOOPBACK, KNOWN_SECRET, SECRET, SHORT, URL, Receiver, RuledClient
 from plain_client import metric
 from support import Server, eventually, free_port, until
+from support.long_suite import rotating
 from support.pages import Page, shell
 from temporalio.api.notificationservice.v1 import OnCompleteRequest
 from temporalio.client import Client
@@ -123,12 +124,12 @@ def test_a_run_waits_for_its_notice_and_a_new_secret_signs_the_backlog(shop: Rul
     until(lambda: not shop.has("waits"))
 
 
-@pytest.mark.parametrize("hangs", [False, True], ids=["dead", "hanging"])
-def test_workflows_do_not_wait_for_a_target_that_never_responds(shop: RuledClient, receiver: Receiver, hangs: bool) -> None:
+@pytest.mark.parametrize("fault", rotating(["dead", "hanging"]))
+def test_workflows_do_not_wait_for_a_target_that_never_responds(shop: RuledClient, receiver: Receiver, fault: str) -> None:
     """Notices are retried for a day, so whatever waited for one would never end here."""
     with socket.socket() as target:
         target.bind(("127.0.0.1", 0))
-        if hangs:
+        if fault == "hanging":
             target.listen(200)
         shop.set({URL: f"http://127.0.0.1:{target.getsockname()[1]}/closed"})
 
@@ -175,6 +176,7 @@ def test_a_changed_rule_leaves_closed_runs_alone(shop: RuledClient) -> None:
     ({"mainstay.onClose.uri": "http://127.0.0.1:1"}, "url, secret, taskQueue"),
     ({"mainstay.onclose.url": "http://127.0.0.1:1"}, "begin with mainstay.onClose."),
     ({URL: "http://localhost:1/hush"}, "does not match any configured callback address"),
+    ({URL: "http://localhost:1/hush"}, "callback.allowedAddresses"),
     ({URL: "http://127.0.0.1:1", "mainstay.onClose.taskQueue": "notices"}, "both are set"),
     ({SECRET: "hush"}, "whsec_"),
 ])

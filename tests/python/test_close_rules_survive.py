@@ -4,8 +4,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import grpc
 import pytest
 from close_rules import ALLOWS_LOOPBACK, SHORT, Receiver, RuledClient
+from cluster.nodes import Nodes
 from standby import Standby, now
 from support import Server, until
 from support.long_suite import long
@@ -76,6 +78,24 @@ def test_a_split_a_crash_and_a_restore(tmp_path: Path, receiver: Receiver) -> No
     with server_in(tmp_path / "new") as new:
         check_after_release(new, receiver)
     done(mainstay("data", "check", tmp_path / "new"))
+
+
+@long
+def test_the_loss_of_one_node_of_three(tmp_path: Path, receiver: Receiver) -> None:
+    nodes = Nodes(3, tmp_path)
+    for server in nodes.servers:
+        server._command += ALLOWS_LOOPBACK
+    try:
+        nodes.start()
+        lost, survivor, _ = nodes.servers
+        leave_work(lost, receiver)
+        lost.kill()
+
+        shop = RuledClient(survivor, "shop")
+        until(lambda: shop.find("MainstayNotice = 'Pending'"), lambda pending: pending == sorted(PENDING), ignoring=grpc.RpcError)
+        check_work(survivor, receiver)
+    finally:
+        nodes.kill()
 
 
 @long

@@ -34,6 +34,8 @@ const PYTEST_STEPS: &[&[&str]] = &[
     &[
         "tests/python/test_archival.py",
         "tests/python/test_archive_stores.py",
+        "tests/python/test_close_rules.py",
+        "tests/python/test_close_rules_cases.py",
         "tests/python/test_close_rules_survive.py",
         "tests/python/test_nexus.py",
         "tests/python/test_pages.py",
