@@ -302,7 +302,9 @@ impl Session {
                 .groups
                 .iter()
                 .find(|it| it.group == group && (it.voter || it.leads))?;
-            Some((replica.leads, &node.member.as_ref()?.name))
+            // A single node has no name.
+            let name = node.member.as_ref()?.name.as_str();
+            Some((replica.leads, if name.is_empty() { "node1" } else { name }))
         });
         let (leaders, mut followers): (Vec<_>, Vec<_>) = voters.partition(|(leads, _)| *leads);
         followers.sort();
