@@ -63,7 +63,7 @@ async def send_notices(shop: Client) -> None:
 async def test_the_rules_are_shown_without_the_secret(ui: str, page: Page, fetch: Callable, shop: Client) -> None:
     await asyncio.to_thread(page.go, f"{ui}/namespaces/{shop.namespace}")
     rows = page.js("[...document.querySelectorAll('#retention tbody tr')].map(row => [...row.cells].map(cell => cell.innerText))")
-    assert rows == [["<b>Order</b>", "Failed", "90d"], ["any", "Terminated", "2h"], ["any", "any", "3d 00h"]]
+    assert rows == [["<b>Order</b>", "Failed", "90d"], ["any", "Terminated", "2h"], ["any", "any", "3d"]]
     assert "No notice is sent" in page.text("#notices") and "team shop" in page.text(".facts")
     assert SECRET not in fetch(f"/namespaces/{shop.namespace}")[2]
 
@@ -110,8 +110,11 @@ async def test_a_notice_is_shown_while_it_fails_and_once_it_is_given_up(ui: str,
         assert await asyncio.to_thread(backlog) == ("1", "0")
         assert "Alerts/closed in the task queue alerts" in page.text("#notices")
 
+        # The run is closed, and its page still follows the notice.
+        await asyncio.to_thread(page.go, ui + path)
+        assert page.text("#deletion dd") == "not while its notice is pending"
         alerts.refuses = True
-        await run_page_says("Notice given up")
+        await asyncio.to_thread(page.until, "document.querySelector('.badge').innerText === 'Notice given up'")
 
     assert await asyncio.to_thread(backlog) == ("0", "1")
     await asyncio.to_thread(page.leaves, lambda: page.click("#given-up-notices a"))

@@ -14,6 +14,7 @@ from shop import QUEUE, Order, Quote, Stocktaking
 from support import Server, eventually
 from support.long_suite import long
 from temporalio import workflow
+from temporalio.api.workflowservice.v1 import PauseWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowHandle
 from temporalio.common import RetryPolicy
 from temporalio.service import RPCError
@@ -120,7 +121,7 @@ async def test_a_parent_names_its_stuck_child(client: Client, start: Start, pane
         await panel(f"In the child {name}-child: No worker polls the task queue mistyped for workflow tasks")
 
 
-async def test_a_workflow_is_paused_and_unpaused(ui: str, page: Page, start: Start, name: str) -> None:
+async def test_a_workflow_is_paused_and_unpaused(ui: str, page: Page, client: Client, start: Start, name: str) -> None:
     waiting = await start(Stocktaking.run)
 
     def pauses() -> None:
@@ -130,14 +131,20 @@ async def test_a_workflow_is_paused_and_unpaused(ui: str, page: Page, start: Sta
         page.leaves(lambda: page.click("#pause .primary"))
         assert "Paused" in page.text("#summary-title") and "Reason: <b>audit</b>" in page.text("#trouble")
 
-    def unpauses() -> None:
-        page.click(".actions button", "Unpause")
+    def unpauses(button: str) -> None:
+        page.js(f"document.querySelector('{button}[popovertarget=unpause]').click()")
         page.leaves(lambda: page.click("#unpause .primary"))
         assert "paused" not in page.text("#trouble")
 
     await asyncio.to_thread(pauses)
     assert (await waiting.describe()).raw_description.workflow_extended_info.pause_info.reason == "<b>audit</b>"
-    await asyncio.to_thread(unpauses)
+    await asyncio.to_thread(unpauses, ".actions button")
+
+    # A pause from elsewhere arrives live, with a button that ends it.
+    request = PauseWorkflowExecutionRequest(namespace="default", workflow_id=name, request_id=str(uuid.uuid4()))
+    await client.workflow_service.pause_workflow_execution(request)
+    await asyncio.to_thread(page.until, "!!document.querySelector('#trouble button')")
+    await asyncio.to_thread(unpauses, "#trouble button")
 
 
 @long

@@ -32,6 +32,11 @@ impl FailureView {
         !at(&self.0, &["timeoutFailureInfo"]).is_null()
     }
 
+    /// Whether a Nexus request got no reply. Its message, "upstream timeout", does not say that.
+    pub fn is_unanswered(&self) -> bool {
+        text(&self.0, &["nexusHandlerFailureInfo", "type"]) == "UPSTREAM_TIMEOUT"
+    }
+
     /// Renders the message in the colour of errors.
     pub fn markup(&self) -> Markup {
         html! { details { summary.bad { (headline(&self.0)) } (json::fields(&self.0)) } }

@@ -102,6 +102,15 @@ pub fn duration(text: &str) -> String {
     format!("{} {name}", seconds / size)
 }
 
+/// Seconds as a user would set them, in the largest unit that they are a multiple of: `3d`, `90m`.
+pub fn period(seconds: i64) -> String {
+    let unit = [(DAY, "d"), (HOUR, "h"), (MINUTE, "m")]
+        .into_iter()
+        .find(|(size, _)| seconds % size == 0);
+    let (size, name) = unit.unwrap_or((1, "s"));
+    format!("{}{name}", seconds / size)
+}
+
 /// [`span`] for a protobuf duration; `None` if it is missing or zero.
 pub fn span_of(duration: Option<&prost_types::Duration>) -> Option<String> {
     let duration = duration.filter(|duration| duration.seconds != 0 || duration.nanos != 0)?;
@@ -168,6 +177,14 @@ mod tests {
     use super::*;
 
     const SECOND: i64 = 1_000_000_000;
+
+    #[test]
+    fn a_period_is_exact() {
+        assert_eq!(
+            [3 * DAY, 36 * HOUR, 5_400, 61].map(period),
+            ["3d", "36h", "90m", "61s"]
+        );
+    }
 
     #[test]
     fn spans_have_two_units() {

@@ -102,6 +102,11 @@ impl Links<'_> {
         format!("{}/namespaces/{}", self.base, segment(self.namespace))
     }
 
+    /// The list of Nexus endpoints, which all namespaces share.
+    pub fn endpoints(&self) -> String {
+        format!("{}/nexus", self.base)
+    }
+
     /// A page directly below the namespace. `name` is not encoded, so it must not come from a user.
     pub fn page(&self, name: &str) -> String {
         format!("{}/{name}", self.namespace())

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::response::Response;
-use mainstay_api::close_rules::is_key;
+use mainstay_api::close_rules::{is_key, retention_rules};
 use mainstay_api::temporal::enums::v1::IndexedValueType;
 use mainstay_api::temporal::operatorservice::v1::ListSearchAttributesRequest;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -17,7 +17,7 @@ use super::close_rules;
 use crate::Ui;
 use crate::api::with_timeout;
 use crate::context::RequestContext;
-use crate::format::{count, enum_label, sentence_case, span_of};
+use crate::format::{count, enum_label, period, sentence_case};
 use crate::json;
 use crate::link::{Links, Segment};
 use crate::problem::Problem;
@@ -71,7 +71,14 @@ fn row(ui: &Ui, described: &DescribeNamespaceResponse) -> Markup {
 /// The namespace's retention period, or a dash if it has none.
 fn retention(described: &DescribeNamespaceResponse) -> String {
     let config = described.config.clone().unwrap_or_default();
-    span_of(config.workflow_execution_retention_ttl.as_ref()).unwrap_or_else(|| "–".into())
+    let seconds = config
+        .workflow_execution_retention_ttl
+        .map_or(0, |ttl| ttl.seconds);
+    if seconds > 0 {
+        period(seconds)
+    } else {
+        "–".into()
+    }
 }
 
 /// The page of one namespace.
@@ -118,11 +125,14 @@ pub async fn page(
         section.summary {
             dl.facts {
                 (fact("Running workflows", html! { a href=(links.workflows("ExecutionStatus = 'Running'")) { (count(running)) } }))
-                (fact("Retention", html! { (retention(&described)) }))
+                (fact("Retention", html! {
+                    (retention(&described))
+                    @if retention_rules(&info.data).next().is_some() { span.muted { ", unless a rule matches" } }
+                }))
                 @if let Some(config) = described.config.as_ref().filter(|config| !config.history_archival_uri.is_empty()) {
                     (fact("Archival", html! { a href=(links.page("archived")) { (config.history_archival_uri) } }))
                 }
-                (fact("Id", html! { span.mono { (info.id) } }))
+                div.wide { dt { "Id" } dd.mono { (info.id) } }
                 @if !info.description.is_empty() { (fact("Description", html! { (info.description) })) }
                 @if !info.owner_email.is_empty() { (fact("Owner", html! { (info.owner_email) })) }
                 // The rules have sections of their own, and one of their keys holds a secret.

@@ -231,7 +231,7 @@ pub async fn page(
 
     let pending = as_pending(&info);
     let call = Call::of_operation(&pending);
-    let finding = trouble::calls::of_call(&call).filter(|_| is_open);
+    let finding = trouble::calls::of_call(&operation_ref.links(&ui), &call).filter(|_| is_open);
 
     let body = html! {
         div #operation data-region {
@@ -327,7 +327,7 @@ fn facts(ui: &Ui, info: &NexusOperationExecutionInfo, call: &Call<'_>) -> Markup
         dl.facts {
             (fact("Operation", html! { (call.name) }))
             (fact("Endpoint", html! { (info.endpoint) }))
-            (fact("Run", html! { span.mono { (info.run_id) } }))
+            div.wide { dt { "Run" } dd.mono { (info.run_id) } }
             @if let Some(summary) = summary { (fact("Summary", payload::of(summary).label())) }
             @if info.close_time.is_none() { (fact("State", html! { (call.state) })) }
             (fact("Attempts", html! { (info.attempt) }))

@@ -50,7 +50,7 @@ impl Subject<'_> {
     pub async fn findings(&self) -> Vec<Finding> {
         // A closed run can still have callbacks to deliver.
         if !is_open(self.status()) {
-            return calls::of_run(self.described);
+            return calls::of_run(&self.run_ref.links(self.ui), self.described);
         }
 
         // In a held namespace, each child would only repeat that.
@@ -97,7 +97,7 @@ impl Subject<'_> {
         }
 
         findings.extend(activities::of_run(self, &events));
-        findings.extend(calls::of_run(self.described));
+        findings.extend(calls::of_run(&self.run_ref.links(self.ui), self.described));
         findings
     }
 

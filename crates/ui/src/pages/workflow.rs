@@ -228,7 +228,7 @@ pub async fn page(
         (head.dialogs(&history))
     };
 
-    let events = head.is_running().then(|| {
+    let events = head.is_live().then(|| {
         live::stream_url(
             &format!("{}/events", run_ref.address(&ui)),
             Watch::fingerprint(&found.described, &head.findings),

@@ -19,7 +19,7 @@ use mainstay_api::temporal::enums::v1::{
     PendingWorkflowTaskState, VersioningBehavior, WorkerVersioningMode, WorkflowExecutionStatus,
     WorkflowTaskFailedCause,
 };
-use mainstay_api::temporal::failure::v1::Failure;
+use mainstay_api::temporal::failure::v1::{Failure, NexusHandlerFailureInfo, failure::FailureInfo};
 use mainstay_api::temporal::history::v1::{
     HistoryEvent, WorkflowTaskFailedEventAttributes, history_event::Attributes,
 };
@@ -515,6 +515,29 @@ async fn a_closed_run_tells_of_its_callback_and_not_of_its_operation() {
     ])
     .await;
     assert!(!fake.panel().await.contains("bank"));
+}
+
+#[tokio::test]
+async fn an_upstream_timeout_is_explained() {
+    let timeout = NexusHandlerFailureInfo {
+        r#type: "UPSTREAM_TIMEOUT".into(),
+        ..Default::default()
+    };
+    let mut fake = Fake::healthy();
+    fake.run
+        .pending_nexus_operations
+        .push(PendingNexusOperationInfo {
+            state: PendingNexusOperationState::BackingOff as i32,
+            last_attempt_failure: Some(Failure {
+                failure_info: Some(FailureInfo::NexusHandlerFailureInfo(timeout)),
+                ..Default::default()
+            }),
+            ..Default::default()
+        });
+    fake.assert_says(&["no worker polls its task queue"]).await;
+
+    fake.run.pending_nexus_operations[0].last_attempt_failure = failure();
+    assert!(!fake.panel().await.contains("did not answer"));
 }
 
 #[tokio::test]

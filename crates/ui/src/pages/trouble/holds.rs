@@ -22,7 +22,7 @@ pub(super) fn of_run(subject: &Subject<'_>, suspensions: &GetSuspensionsResponse
     findings.extend(
         extended_info
             .and_then(|info| info.pause_info.as_ref())
-            .map(paused),
+            .map(|pause| paused(subject, pause)),
     );
     findings
 }
@@ -57,7 +57,11 @@ fn held(hold: &str) -> Finding {
     }
 }
 
-fn paused(pause: &WorkflowExecutionPauseInfo) -> Finding {
+fn paused(subject: &Subject<'_>, pause: &WorkflowExecutionPauseInfo) -> Finding {
+    let missing_role = subject
+        .context
+        .missing_role("UnpauseWorkflowExecution", &subject.run_ref.namespace);
+
     Finding {
         // The status already says so.
         badge: String::new(),
@@ -66,6 +70,10 @@ fn paused(pause: &WorkflowExecutionPauseInfo) -> Finding {
         since: time_of(pause.paused_time.as_ref()),
         why: attribution(&pause.identity, &pause.reason),
         next: html! { "Workers get none of its tasks and activities until it is unpaused." },
-        advice: html! { "Unpause it to let it go on." },
+        // The buttons above the panel do not follow the run live, so they may still offer a pause.
+        advice: html! {
+            "Let it go on once the reason for the pause is gone. "
+            button.small type="button" popovertarget="unpause" disabled[missing_role.is_some()] title=[&missing_role] { "Unpause" }
+        },
     }
 }

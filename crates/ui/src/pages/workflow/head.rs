@@ -15,6 +15,7 @@ use crate::events::Page;
 use crate::format::{self, bytes, count, nanos, span, span_of, time_of};
 use crate::input::Input;
 use crate::json::{self, at, text};
+use crate::pages::calls::Call;
 use crate::pages::trouble::{self, Finding, Subject};
 use crate::pages::{csrf_field, status};
 use crate::rights::{MissingRole, note};
@@ -93,6 +94,14 @@ impl<'a> Head<'a> {
             .workflow_execution_info
             .as_ref()
             .is_some_and(|info| is_open(info.status()))
+    }
+
+    /// Whether the page can still change. A closed run may have callbacks or its notice to deliver.
+    pub fn is_live(&self) -> bool {
+        let callbacks = Call::of_callbacks(self.described);
+        let is_delivering =
+            !self.is_archived && callbacks.iter().any(|callback| callback.is_pending);
+        self.is_running() || is_delivering
     }
 
     /// The title, trouble, summary and tab bar, with `tab` highlighted. `done` confirms the action that led here.
@@ -253,11 +262,18 @@ impl<'a> Head<'a> {
                 @for (name, value) in info.memo.iter().flat_map(|memo| &memo.fields) {
                     (fact(name, &html! { span.kind { "memo " } (payload::of(value).markup()) }))
                 }
-                @for (name, value) in info.search_attributes.iter().flat_map(|attributes| &attributes.indexed_fields).filter(|(name, _)| *name != "BuildIds") {
+                @for (name, value) in info.search_attributes.iter().flat_map(|attributes| &attributes.indexed_fields).filter(|(name, _)| self.shows_attribute(name)) {
                     (fact(name, &html! { (payload::of(value).line()) }))
                 }
             }
         }
+    }
+
+    /// Whether a search attribute is among the facts. The panel of an open run explains its problems in words.
+    fn shows_attribute(&self, name: &str) -> bool {
+        let is_in_panel =
+            name == "TemporalReportedProblems" && !self.findings.is_empty() && self.is_running();
+        name != "BuildIds" && !is_in_panel
     }
 
     /// The run's input and its result or failure, if their events are on this page, and links to the previous and next
@@ -354,7 +370,7 @@ impl<'a> Head<'a> {
                 label.check { input type="checkbox" name="reapply" value="1"; "Deliver later signals" }
             }, "Fork"))
             @if self.can_be_paused() { (self.pause_dialog()) }
-            @if self.is_paused() { (self.dialog("unpause", "Unpause?", "Workers get its tasks and activities again.", html! {}, "Unpause")) }
+            @if self.is_running() { (self.dialog("unpause", "Unpause?", "Workers get its tasks and activities again.", html! {}, "Unpause")) }
             @if self.retention.is_some() {
                 (self.dialog("keep", "Keep this run?", "Retention does not delete it during this time, which counts from now.", html! {
                     label { "Keep for" input name="duration" autocomplete="off" placeholder="90d, or empty: until it is released"; }

@@ -43,10 +43,14 @@ pub(super) fn facts(retention: &RunRetention) -> Markup {
             div #kept { dt { "Kept" } dd { "until it is released" } }
         } @else {
             @if retention.kept_until_time.is_some() { div #kept { dt { "Keeping ends" } dd { (time_of(retention.kept_until_time.as_ref())) } } }
-            @if retention.delete_time.is_some() { div #deletion { dt { "Deletion" } dd { (time_of(retention.delete_time.as_ref())) } } }
+            @if retention.delete_time.is_some() {
+                div #deletion { dt { "Deletion" } dd { (time_of(retention.delete_time.as_ref())) } }
+            } @else if retention.give_up_time.is_some() {
+                div #deletion { dt { "Deletion" } dd { "not while its notice is pending" } }
+            }
         }
         @if retention.give_up_time.is_some() {
-            div #notice { dt { "Close notice" } dd { "pending, which delays the deletion; it is given up " (time_of(retention.give_up_time.as_ref())) } }
+            div #notice { dt { "Close notice" } dd { "pending; it is given up " (time_of(retention.give_up_time.as_ref())) } }
         }
     }
 }
