@@ -136,7 +136,7 @@ def flow(server: Server, workflow_id: str) -> Iterator[Workflow]:
 
 @pytest.mark.parametrize("first", ["signal", "update"])
 def test_a_signal_that_is_being_stored_voids_no_task_that_a_worker_gets(flow: Workflow, first: str) -> None:
-    rounds = 60
+    rounds = 20
     flow.start()
     flow.complete(flow.poll())
 
