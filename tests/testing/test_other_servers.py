@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from programs import JAVA, TESTS, java_libraries, mainstay, start_workflow
 from support import Server, binary, free_port, until
-from support.long_suite import long
+from support.long_suite import in_turn, long, rotating
 from test_wrong_use import is_running
 
 linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows the connections of a process, and has setsid")
@@ -45,10 +45,10 @@ def pretend_server(directory: Path, command: str) -> None:
     """Makes the command a process that only waits: a shell under the server's name, whose first argument is its script."""
     program, script, *_ = command.split()
     shutil.copy("/bin/sh", directory / program)
-    (directory / script).write_text("sleep 5; exit\n")
+    (directory / script).write_text("sleep 30; exit\n")
 
 
-@pytest.mark.parametrize("command", ["temporal server start-dev", "temporal-test-server 7299"])
+@pytest.mark.parametrize("command", rotating(["temporal server start-dev", "temporal-test-server 7299"]))
 def test_a_server_from_a_path_of_the_tests(tmp_path: Path, command: str) -> None:
     pretend_server(tmp_path, command)
     assert f"the tests started another server, ./{command}" in refusal(tmp_path, f"./{command}")
@@ -61,14 +61,15 @@ def test_a_server_that_starts_only_under_faults(tmp_path: Path) -> None:
     assert "the tests started another server" in refusal(tmp_path, script)
 
 
+@in_turn(0, one_in=2)
 def test_a_mainstay_that_is_not_told_of_the_run(tmp_path: Path) -> None:
-    script = f"env -u MAINSTAY_TEST_RUN {binary()} {free_port()} & sleep 5"
+    script = f"env -u MAINSTAY_TEST_RUN {binary()} {free_port()} & sleep 30"
     assert "without the variable MAINSTAY_TEST_RUN" in refusal(tmp_path, script)
 
 
 @linux
 def test_a_server_that_was_running_before(tmp_path: Path, source: Server) -> None:
-    script = f"exec 3<>/dev/tcp/127.0.0.1/{source.port}; sleep 5"
+    script = f"exec 3<>/dev/tcp/127.0.0.1/{source.port}; sleep 30"
     assert f"the tests connected to another server, at {source.address}" in refusal(tmp_path, script)
 
 
@@ -79,6 +80,7 @@ def test_a_socket_that_connects_long_after_it_was_opened(tmp_path: Path, source:
     assert f"another server, at {source.address}" in refusal(tmp_path, f'{sys.executable} -c "{code}"')
 
 
+@in_turn(1, one_in=2)
 def test_a_seed_whose_tests_come_from_a_cache(tmp_path: Path) -> None:
     script = f"echo >> runs; test $(wc -l < runs) -gt 2 || {start_workflow()}"
     ran = mainstay("test", "--seeds", 1, "--", "sh", "-c", script, cwd=tmp_path)
@@ -86,6 +88,7 @@ def test_a_seed_whose_tests_come_from_a_cache(tmp_path: Path) -> None:
 
 
 @linux
+@in_turn(2, one_in=2)
 def test_a_server_outside_the_process_group_ends_with_its_run(tmp_path: Path) -> None:
     """Any other daemon stays, since the next run may need it."""
     pretend_server(tmp_path, "temporal server start-dev")
@@ -140,6 +143,7 @@ def test_each_sdk_finds_mainstay_in_its_cache(tmp_path: Path) -> None:
     assert (own, added) == ("-Xss1m", f'-Djava.io.tmpdir="{directory}"')
 
 
+@in_turn(3, one_in=2)
 def test_a_server_that_java_has_downloaded_is_replaced(tmp_path: Path) -> None:
     script = f"place=$TMPDIR/temporal-dev-server/odd/{JAVA_PLATFORM}; mkdir -p $place; cp -n /bin/true $place/temporal; $place/temporal --version > found"
     ran = mainstay("test", "--", "sh", "-c", script, cwd=tmp_path)
