@@ -132,7 +132,7 @@ async def test_namespaces_and_the_cluster(ui, page, server):
     def looks():
         page.go(f"{ui}/namespaces")
         page.leaves(lambda: page.click("table.list a", "default"))
-        assert "Colour" in page.text("table.list") and "Retention" in page.text(".facts")
+        assert "Colour" in page.text("#attributes table.list") and "Retention" in page.text(".facts")
         page.leaves(lambda: page.click("header nav a", "Cluster"))
         assert "1 of 1 reachable" in page.text("#map") and page.count("table.map .leads") >= 2
 

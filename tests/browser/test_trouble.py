@@ -130,6 +130,7 @@ async def test_a_workflow_is_paused_and_unpaused(ui: str, page: Page, client: Cl
         page.type("#pause input[name=reason]", "<b>audit</b>")
         page.leaves(lambda: page.click("#pause .primary"))
         assert "Paused" in page.text("#summary-title") and "Reason: <b>audit</b>" in page.text("#trouble")
+        assert "TemporalPauseInfo" not in page.text("#summary")
 
     def unpauses(button: str) -> None:
         page.js(f"document.querySelector('{button}[popovertarget=unpause]').click()")

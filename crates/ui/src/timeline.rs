@@ -584,7 +584,9 @@ mod tests {
                 attempt,
                 ..Default::default()
             };
-            let timeline = Timeline::of(&activity(1)[..1], &[pending], 1_000 * SECOND);
+            let mut timeline = Timeline::of(&activity(1)[..1], &[pending], 1_000 * SECOND);
+            // The run has worked for a second before it scheduled the activity.
+            timeline.from -= SECOND;
             let page = timeline
                 .markup(&PageQuery::default(), Place::default())
                 .into_string();

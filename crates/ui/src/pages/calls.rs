@@ -216,7 +216,7 @@ fn row(call: &Call<'_>) -> Markup {
             }
             td.words { (call.state) @if !call.blocked_reason.is_empty() { br; span.muted { (call.blocked_reason) } } }
             td.number data-label="Attempts" { (call.attempts) }
-            td.words data-label="Next attempt" { @if call.next.is_some() { (time_of(call.next)) } }
+            td.words data-label="Next attempt" { (time_of(call.next)) }
             td.failure {
                 @match call.failure {
                     Some(failure) => { (FailureView::of(failure).markup()) }

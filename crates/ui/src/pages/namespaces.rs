@@ -141,7 +141,7 @@ pub async fn page(
         }
         (rules)
         div.columns {
-            section {
+            section #attributes {
                 h2 { "Search attributes" }
                 (self::attributes(attributes.custom_attributes.iter()))
                 details { summary { "System search attributes" } (self::attributes(attributes.system_attributes.iter())) }

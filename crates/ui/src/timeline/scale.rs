@@ -35,11 +35,12 @@ impl Scale {
             busy_until = busy_until.max(range.end);
         }
 
-        // A gap is worth folding only if it is longer than all the activity together.
+        // A gap is worth folding only if it is longer than all the activity together. Without any, such as in a
+        // run that no worker has taken, there is nothing to make room for.
         let unfolded_length =
             |folds: &[Range<i64>]| length(&whole) - folds.iter().map(length).sum::<i64>();
         let active = unfolded_length(&folds);
-        folds.retain(|gap| length(gap) > active);
+        folds.retain(|gap| active > 0 && length(gap) > active);
 
         // However many folds there are, together they take about half of the axis at most.
         let fold_width =
@@ -88,6 +89,12 @@ mod tests {
     use super::*;
 
     const SECOND: i64 = 1_000_000_000;
+
+    #[test]
+    fn a_run_that_has_only_waited_is_drawn_to_scale() {
+        let scale = Scale::of(0..100 * SECOND, Vec::new());
+        assert_eq!(scale.elapsed(25.0), 25 * SECOND);
+    }
 
     #[test]
     fn scale_folds_waits_but_not_work() {

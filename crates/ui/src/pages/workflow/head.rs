@@ -269,10 +269,11 @@ impl<'a> Head<'a> {
         }
     }
 
-    /// Whether a search attribute is among the facts. The panel of an open run explains its problems in words.
+    /// Whether a search attribute is among the facts. The panel of an open run explains its problems and pauses in words.
     fn shows_attribute(&self, name: &str) -> bool {
-        let is_in_panel =
-            name == "TemporalReportedProblems" && !self.findings.is_empty() && self.is_running();
+        let is_in_panel = matches!(name, "TemporalReportedProblems" | "TemporalPauseInfo")
+            && !self.findings.is_empty()
+            && self.is_running();
         name != "BuildIds" && !is_in_panel
     }
 
