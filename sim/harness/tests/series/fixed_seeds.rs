@@ -205,6 +205,14 @@ fn due_times_guards_caches_decisions_and_limits_hold() {
     }
 }
 
+/// These seeds choose the tenant of close rules, which the gate's few seeds of `swarm` often lack.
+#[test]
+fn closes_are_told_and_retention_rules_hold() {
+    for seed in sample::of([42, 142, 242, 342]) {
+        passes(Scenario::OneTenant, seed);
+    }
+}
+
 #[test]
 fn leaders_are_found_on_slow_disks() {
     all_pass(Scenario::SlowDisks, 1..=4);
