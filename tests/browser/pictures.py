@@ -22,7 +22,7 @@ sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parent.parent)]
 from temporalio.api.common.v1 import Payload
 from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
-from temporalio.api.workflowservice.v1 import UpdateNamespaceRequest
+from temporalio.api.workflowservice.v1 import PauseWorkflowExecutionRequest, UpdateNamespaceRequest
 from temporalio.client import (Client, Schedule, ScheduleActionStartWorkflow, ScheduleCalendarSpec, ScheduleIntervalSpec,
                                ScheduleRange, ScheduleSpec)
 from temporalio.worker import Worker
@@ -51,6 +51,8 @@ async def work(client: Client) -> None:
     for n in range(3):
         await client.start_workflow(Refund.run, f"order-{990 + n}", id=f"refund-{990 + n}", task_queue=QUEUE)
     await client.start_workflow(Stocktaking.run, id="stocktaking-north", task_queue=QUEUE)
+    pause = PauseWorkflowExecutionRequest(namespace="default", workflow_id="stocktaking-north", reason="the scanners are down", request_id="pause")
+    await client.workflow_service.pause_workflow_execution(pause)
     ended = await client.start_workflow(Stocktaking.run, id="stocktaking-south", task_queue=QUEUE)
     await ended.terminate("the warehouse is closed")
     late = await client.start_workflow(Stocktaking.run, id="stocktaking-west", task_queue=QUEUE, run_timeout=timedelta(seconds=1))
@@ -88,6 +90,7 @@ def draw(browser: Chromium, ui: str, into: Path) -> None:
         "stuck-whole": f"{ui}/namespaces/default/workflows/order-2000",
         "stuck-task": f"{ui}/namespaces/default/workflows/quote-31",
         "stuck-queue": f"{ui}/namespaces/default/workflows/invoice-2026-11",
+        "paused": f"{ui}/namespaces/default/workflows/stocktaking-north",
         "notice": f"{ui}/namespaces/default/workflows/refund-990",
         "nexus": f"{ui}/nexus",
         "operations": f"{ui}/namespaces/default/nexus-operations",
@@ -117,6 +120,10 @@ def draw(browser: Chromium, ui: str, into: Path) -> None:
             page.screenshot(into / f"chosen-{size}-{colours}.png")
             page.go(pages["operations"]).leaves(lambda page=page: page.click("table.list a"))
             page.screenshot(into / f"operation-{size}-{colours}.png")
+            for action in "keep", "pause":
+                page.go(pages["stuck"]).click(f".actions button[popovertarget={action}]")
+                page.screenshot(into / f"{action}-{size}-{colours}.png")
+            browser.close_pages()
 
 
 @contextlib.contextmanager
@@ -138,9 +145,11 @@ def cluster(scratch: Path):
 def draw_cluster(browser: Chromium, into: Path) -> None:
     with tempfile.TemporaryDirectory() as scratch, cluster(Path(scratch)) as ui:
         for colours in ("light", "dark"):
-            page = browser.page(width=1280, height=525, dark=colours == "dark")
-            page.go(f"{ui}/cluster").until(f"document.querySelectorAll('.map .leads').length > {SHARDS}")
-            page.screenshot(into / f"cluster-desk-{colours}.png")
+            for size, shape in (("desk", {**DESK, "height": 525}), ("phone", PHONE)):
+                page = browser.page(dark=colours == "dark", **shape)
+                page.go(f"{ui}/cluster").until(f"document.querySelectorAll('.map .leads').length > {SHARDS}")
+                page.screenshot(into / f"cluster-{size}-{colours}.png")
+                browser.close_pages()
 
 
 def draw_logins(browser: Chromium, site: Guarded, run: str, into: Path) -> None:
@@ -165,9 +174,10 @@ async def main(into: Path) -> None:
     into.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
         port = free_port()
-        flags = ("--ui-port", str(port), "--dynamic-config-value", "nexusoperation.enableStandalone=true")
+        flags = ("--ui-port", str(port), "--dynamic-config-value", "nexusoperation.enableStandalone=true",
+                 "--dynamic-config-value", "frontend.WorkflowPauseEnabled=true")
         with Server(*flags, data_dir=Path(scratch) / "data", log=Path(scratch) / "log", headless=False) as server:
-            client = await Client.connect(server.address)
+            client = await Client.connect(server.address, identity="shop-1")
             async with Worker(client, task_queue=QUEUE, workflows=WORKFLOWS, activities=ACTIVITIES):
                 await work(client)
                 with Chromium() as browser:

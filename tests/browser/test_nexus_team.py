@@ -6,6 +6,7 @@ from pathlib import Path
 
 from chromium import Chromium
 from guarded import guarded
+from support.long_suite import long
 from temporalio.api.common.v1 import Payload
 from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
@@ -27,6 +28,7 @@ BROKEN_WORDS = """(() => {
   return broken; })()"""
 
 
+@long
 async def test_a_team_learns_whether_it_may_call(browser: Chromium, tmp_path: Path) -> None:
     with guarded(tmp_path) as site:
         operator = await site.client(site.key("operator", "cluster:admin"))
