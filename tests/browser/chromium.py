@@ -182,7 +182,9 @@ class Page:
         try:
             self.settled(WAIT_WITHIN_S / 3)
         except AssertionError:
-            act()
+            # The next page may only be slow to load. A second click there would undo a toggle.
+            if self.js("window.wasHere"):
+                act()
             self.settled()
         return self
 
