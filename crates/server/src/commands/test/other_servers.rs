@@ -279,7 +279,7 @@ fn server_kind(arguments: &[OsString]) -> Option<ServerKind> {
     };
 
     // The servers that skip time take their port as the first argument.
-    let may_skip_time = name.starts_with("temporal-test-server") || name == "mainstay";
+    let may_skip_time = name.starts_with("temporal-test-server") || name.starts_with("mainstay");
     let begins_with_port = words
         .first()
         .is_some_and(|word| word.parse::<u16>().is_ok());
@@ -316,6 +316,7 @@ mod tests {
             ("temporal --log-level warn server start-dev", for_tests),
             ("./temporal-test-server 7233", for_tests),
             ("/bin/mainstay 7233", for_tests),
+            ("/opt/mainstay-0.3 7233", for_tests),
             ("mainstay server start", production),
             ("temporal-server --env docker start", production),
             ("temporal workflow start", None),
