@@ -78,18 +78,24 @@ async fn set_rules(namespace: &Namespace, transport: Transport, wanted: &str) ->
 /// Starts a run, closes it, and watches it until it is deleted or stays for long.
 async fn watch(namespace: &Namespace, inbox: &Inbox, plan: &Plan) {
     SimRuntime::sleep(Duration::from_millis(draw(0..4_000))).await;
-    let mut not_before = trace::now() + plan.retention();
+    let retained_until = trace::now() + plan.retention();
     let run = namespace.start(plan.start_request(namespace)).await;
 
-    let kept_from = trace::now();
-    let is_kept = plan.is_kept && keep(namespace, &run).await;
-    if is_kept {
-        not_before = not_before.max(kept_from + KEPT_FOR);
+    let keeps_open_run = plan.is_kept && draw(0..2) == 0;
+    let mut kept_until = None;
+    if keeps_open_run {
+        kept_until = keep(namespace, &run).await;
     }
     if plan.ending == Ending::Terminate {
         namespace.terminate(&run).await;
     }
     let close_ns = await_close(namespace, &run).await;
+    if plan.is_kept && !keeps_open_run {
+        kept_until = keep(namespace, &run).await;
+    }
+    let is_kept = kept_until.is_some();
+    let not_before = retained_until.max(kept_until.unwrap_or_default());
+
     let mut successor = None;
     if plan.ending == Ending::Continue && close_ns.is_some() {
         successor = successor_of(namespace, &run).await;
@@ -144,8 +150,9 @@ async fn await_told(
     retention
 }
 
-/// Returns false if the run is gone already, as after a long fault.
-async fn keep(namespace: &Namespace, run: &WorkflowExecution) -> bool {
+/// Returns the time until which the run is kept at least. `None` if it is gone already, as after a long fault.
+async fn keep(namespace: &Namespace, run: &WorkflowExecution) -> Option<Duration> {
+    let kept_until = trace::now() + KEPT_FOR;
     let request = KeepRunRequest {
         namespace: namespace.name.into(),
         workflow_id: run.workflow_id.clone(),
@@ -154,8 +161,8 @@ async fn keep(namespace: &Namespace, run: &WorkflowExecution) -> bool {
         release: false,
     };
     match retry!(namespace, admin.keep_run, request) {
-        Ok(_) => true,
-        Err(status) if status.code() == Code::NotFound => false,
+        Ok(_) => Some(kept_until),
+        Err(status) if status.code() == Code::NotFound => None,
         Err(status) => namespace.refused("keep_run", &status),
     }
 }
