@@ -184,7 +184,11 @@ impl Runs {
 
     /// A workflow was imported as open, or tells its parent again. Stores the runs that then wait for no child.
     pub(super) async fn hear_from(&mut self, workflow_id: &str) {
-        for (id, mut parked) in std::mem::take(&mut self.parked) {
+        // The workflow itself goes first. A stored parent asks for its child at once, and takes a missing one for lost.
+        let mut in_order = Vec::from_iter(std::mem::take(&mut self.parked));
+        in_order.sort_by_key(|(id, _)| id != workflow_id);
+
+        for (id, mut parked) in in_order {
             parked.awaited_ids.remove(workflow_id);
             if parked.awaited_ids.is_empty() {
                 self.store(&parked.run, true).await;
