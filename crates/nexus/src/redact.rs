@@ -116,6 +116,19 @@ mod tests {
     }
 
     #[test]
+    fn a_reader_can_tell_a_close_notice_from_other_callbacks() {
+        let mut notice = callback::Nexus {
+            url: "mainstay://close-notice".into(),
+            ..callback::Nexus::default()
+        };
+
+        super::callback(&mut notice);
+
+        assert_eq!(notice.url, "mainstay://close-notice");
+        assert_eq!(url("mainstay://close-notice/SECRET"), REDACTED);
+    }
+
+    #[test]
     fn only_the_operations_own_name_stays_in_headers() {
         let header = ["authorization", "x-api-key", OPERATION_TOKEN]
             .map(|name| (name.to_owned(), "value".to_owned()));
