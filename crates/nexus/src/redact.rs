@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use mainstay_api::close_rules::NOTICE_URL;
 use mainstay_api::temporal::common::v1::callback;
 
 use crate::address::{self, Origin, SYSTEM_CALLBACK};
@@ -29,7 +30,9 @@ pub fn headers(headers: &mut BTreeMap<String, String>) {
 /// origin, or the path of the completion route, stays as it is.
 #[must_use]
 pub fn url(url: &str) -> String {
-    if url.is_empty() || url == SYSTEM_CALLBACK {
+    // These URLs are constants of the server, by which clients tell the kinds of callbacks apart.
+    let is_reserved = url == SYSTEM_CALLBACK || url == NOTICE_URL;
+    if url.is_empty() || is_reserved {
         return url.to_owned();
     }
 
