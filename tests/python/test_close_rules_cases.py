@@ -256,3 +256,18 @@ def test_an_import_of_a_namespace_needs_its_url_on_the_allowlist(shop: RuledClie
         done(mainstay(*importing, other.address))
         RuledClient(other, shop.namespace).terminate("open")
         receiver.await_notices("open")
+
+
+def test_an_import_from_the_source_of_a_migration_obeys_the_rules(shop: RuledClient, receiver: Receiver, tmp_path: Path) -> None:
+    shop.start("open")
+    shop.set({"mainstay.onClose.movedTo": shop.namespace})
+    done(mainstay("backup", "create", tmp_path / "copy", "--address", shop.server.address))
+    done(mainstay("backup", "restore", tmp_path / "copy", "--data-dir", tmp_path / "then"))
+
+    with Server(*ALLOWS_LOOPBACK) as other:
+        done(mainstay("namespace", "import", tmp_path / "then", "-n", shop.namespace, "--address", other.address))
+        imported = RuledClient(other, shop.namespace)
+        assert imported.data() == receiver.rules
+
+        imported.terminate("open")
+        receiver.await_notices("open")
