@@ -1,6 +1,7 @@
 //! Restores a namespace itself, its search attributes, its workflow rules and the settings of its task queues.
 
 use mainstay_api::admin::{ListTaskQueueLimitsRequest, SetTaskQueueLimitsRequest, TaskQueueLimits};
+use mainstay_api::close_rules::MOVED_TO;
 use mainstay_api::record::QueueLimit;
 use mainstay_api::temporal::operatorservice::v1::AddSearchAttributesRequest;
 use mainstay_api::temporal::rules::v1::WorkflowRule;
@@ -52,13 +53,17 @@ impl<B: Backup> Restore<'_, B> {
         }
 
         if present_id.is_none() {
+            // The backup may be of the source of a migration. The imported workflows run here, so the rules must hold.
+            let mut data = record.data.clone();
+            data.remove(MOVED_TO);
+
             let registered = call!(
                 self.target,
                 api::RegisterNamespaceRequest {
                     description: record.description.clone(),
                     owner_email: record.owner_email.clone(),
                     workflow_execution_retention_period: duration(record.retention_ns),
-                    data: record.data.clone(),
+                    data,
                 }
             );
             // An attempt whose answer was lost may have registered it.
