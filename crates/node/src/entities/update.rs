@@ -196,23 +196,62 @@ fn next_run_for_update<R: Runtime>(
     // No run of a chain is skipped, even if it has closed too: it may have accepted the update from another call.
     let details = history::read_details(node, group, entity, run)?;
     let successor = details.successor_run_id.parse::<RunId>().ok();
+    let next = match successor {
+        Some(successor) => successor,
+        None => first_run_since(node, entity, &record, current)?,
+    };
 
     // The run was replaced between its lookup and the admission.
     if was_never_admitted {
-        return Ok(successor.or(Some(current)));
+        return Ok(Some(next));
     }
 
     match record.status() {
         Status::ContinuedAsNew if has_successor => Ok(successor),
         // Only a reset terminates a run and goes on in the same chain.
         Status::Terminated => {
-            let of_current = history::read_details(node, group, entity, current)?;
-            let was_reset = of_current.first_execution_run_id == details.first_execution_run_id;
-            Ok(was_reset.then_some(current))
+            let of_next = history::read_details(node, group, entity, next)?;
+            let was_reset = of_next.first_execution_run_id == details.first_execution_run_id;
+            Ok(was_reset.then_some(next))
         }
         // An update would end the backoff of a retry or a cron run at once. So that is left to the SDK's slower retry.
         _ => Ok(None),
     }
+}
+
+/// The oldest run that leads to `current` and came after the run `replaced`. That one names no successor if a reset or a
+/// start has replaced it, so the search goes backwards.
+///
+/// It ends after [`FURTHER_RUNS_MAX`] steps. A call that goes on from there gives up before it reaches `current`.
+fn first_run_since<R: Runtime>(
+    node: &Node<R>,
+    entity: &EntityKey,
+    replaced: &RunRecord,
+    current: RunId,
+) -> Result<RunId, Error> {
+    let group = node.route(entity);
+    let shard = node.shard(group)?;
+    let came_after = |record: RunRecord| {
+        record.run_id != replaced.run_id && record.start_ns >= replaced.start_ns
+    };
+
+    let mut oldest = current;
+    for _ in 0..FURTHER_RUNS_MAX {
+        // The run of a reset shares the predecessor of its base run, so the run that it has superseded comes first.
+        let details = history::read_details(node, group, entity, oldest)?;
+        let superseded = details.superseded_run_id.parse::<RunId>().ok();
+        let continued = details.continued_from_run_id.parse::<RunId>().ok();
+        let Some(previous) = superseded.or(continued) else {
+            break;
+        };
+
+        let record = shard.run(entity, previous).map_err(unreadable)?;
+        if !record.is_some_and(came_after) {
+            break;
+        }
+        oldest = previous;
+    }
+    Ok(oldest)
 }
 
 /// Answers PollWorkflowExecutionUpdate: waits for a stage of an update that was sent earlier.
