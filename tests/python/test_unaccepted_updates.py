@@ -23,6 +23,7 @@ WITHIN_S = 30
 CONTINUE_AS_NEW = Command(command_type=CommandType.COMMAND_TYPE_CONTINUE_AS_NEW_WORKFLOW_EXECUTION,
                           continue_as_new_workflow_execution_command_attributes={})
 BAD_COMMAND = Command(command_type=CommandType.COMMAND_TYPE_CANCEL_TIMER, cancel_timer_command_attributes={"timer_id": "unknown"})
+BAD_ANSWER = Command(command_type=CommandType.COMMAND_TYPE_PROTOCOL_MESSAGE, protocol_message_command_attributes={"message_id": "absent"})
 
 
 def packed(body: Acceptance | Response) -> Any:
@@ -217,6 +218,28 @@ def test_an_update_outlives_one_bad_command(flow: Workflow) -> None:
     flow.complete(flow.poll())
     assert has_succeeded(call)
     assert flow.acceptances() == 1
+
+
+def test_an_update_is_not_blamed_for_a_bad_answer_in_an_earlier_task(flow: Workflow) -> None:
+    flow.start(task_timeout_s=3)
+    flow.complete_in_vain(flow.poll(), BAD_ANSWER)
+
+    # The failure of a second attempt is not stored. That task is left to time out.
+    call = flow.update("u")
+    flow.complete_in_vain(flow.poll(), BAD_COMMAND)
+
+    flow.complete(flow.poll())
+    assert has_succeeded(call)
+
+
+def test_a_bad_answer_ends_a_lone_update_in_a_second_attempt_too(flow: Workflow) -> None:
+    flow.start()
+    flow.complete_in_vain(flow.poll(), BAD_COMMAND)
+
+    call = flow.update("u")
+    flow.complete_in_vain(flow.poll(), BAD_ANSWER)
+
+    assert code_of(call.result) == grpc.StatusCode.FAILED_PRECONDITION
 
 
 def test_an_update_that_causes_a_bad_command_fails_alone(flow: Workflow) -> None:
