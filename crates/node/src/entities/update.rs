@@ -51,6 +51,8 @@ const OVERHEAD_BYTES: usize = 2 << 10;
 /// The whole refusal of a completion that would close its run although events have arrived meanwhile. SDKs know it by
 /// this text too.
 const UNHANDLED_COMMAND: &str = "UnhandledCommand";
+/// The beginning of the refusal of a completion with a malformed answer to an update.
+const BAD_UPDATE_MESSAGE: &str = "BadUpdateWorkflowExecutionMessage";
 /// The end of the type URL of a message that rejects an update.
 const REJECTION: &str = "/temporal.api.update.v1.Rejection";
 
@@ -824,9 +826,8 @@ pub(crate) fn end_updates<R: Runtime>(
             answers.fate_after_completion(id, is_open, must_be_resent)
         }),
         Some(error) if is_open && may_be_caused_by_update(error) => {
-            let is_answer_bad = record.is_some_and(|record| {
-                record.last_task_failure() == Cause::BadUpdateWorkflowExecutionMessage
-            });
+            // Only the refusal has this task's cause. The run stores that of a first attempt alone.
+            let is_answer_bad = matches!(error, Error::InvalidArgument(text) if text.starts_with(BAD_UPDATE_MESSAGE));
             let text = "Unable to perform workflow execution update due to unexpected workflow task failure.";
             let abort = Error::WorkflowNotReady(text.into());
             updates.suspect_sent(entity, run, answers.started_ns, is_answer_bad, &abort);
