@@ -65,10 +65,11 @@ class Workflow:
         request = api.SignalWorkflowExecutionRequest(namespace="default", workflow_execution=self.execution, signal_name="any")
         return self.stub.SignalWorkflowExecution.future(request, timeout=WITHIN_S)
 
-    def send(self, update_id: str) -> grpc.Future:
+    def send(self, update_id: str, run_id: str = "") -> grpc.Future:
         """Returns the future of the call."""
         request = api.UpdateWorkflowExecutionRequest(
-            namespace="default", workflow_execution=self.execution, request={"meta": {"update_id": update_id}, "input": {"name": "any"}})
+            namespace="default", workflow_execution=self.execution | {"run_id": run_id},
+            request={"meta": {"update_id": update_id}, "input": {"name": "any"}})
         return self.stub.UpdateWorkflowExecution.future(request, timeout=WITHIN_S)
 
     def update(self, update_id: str) -> grpc.Future:
@@ -208,6 +209,25 @@ def test_an_update_does_not_drive_a_workflow_from_run_to_run(flow: Workflow) -> 
         flow.complete(task, CONTINUE_AS_NEW)
 
     assert code_of(call.result) == grpc.StatusCode.RESOURCE_EXHAUSTED
+
+
+def test_an_update_id_counts_in_one_run(flow: Workflow) -> None:
+    flow.start()
+    call = flow.update("u")
+    first = flow.poll()
+    flow.complete(first, CONTINUE_AS_NEW)
+    assert has_succeeded(call)
+
+    # A retry that names the run is safe.
+    first_run_id = first.workflow_execution.run_id
+    assert has_succeeded(flow.send("u", first_run_id))
+    assert code_of(flow.send("other", first_run_id).result) == grpc.StatusCode.NOT_FOUND
+
+    # As on Temporal, the next run takes the same ID for a new update.
+    again = flow.send("u")
+    flow.complete(flow.poll_with("u", again))
+    assert has_succeeded(again)
+    assert again.result().update_ref.workflow_execution.run_id != first_run_id
 
 
 def test_an_update_outlives_one_bad_command(flow: Workflow) -> None:
