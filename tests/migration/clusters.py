@@ -89,6 +89,13 @@ class Outcome:
         return {it["id"]: f"{it['problem']}; {it['remedy']}" for it in self.report[which]["listed"]}
 
 
+def assert_commands_name_their_server(report: dict) -> None:
+    """Without an address, `temporal` goes wherever the operator's environment says, which may be the other side."""
+    for which in report.keys() & {"blockers", "warnings", "losses"}:
+        for finding in report[which]["listed"]:
+            assert finding["remedy"].count("temporal ") <= finding["remedy"].count("--address "), finding
+
+
 class Command:
     def __init__(self, source: str, target: str, *flags: str, is_way_back: bool = False) -> None:
         ends = ["--address", source, "--to", target] if is_way_back else ["--from", source, "--address", target]
@@ -119,7 +126,10 @@ class Command:
             if process.returncode is None:
                 process.kill()
         assert process.returncode == code, (stderr + stdout).decode()
-        return Outcome(json.loads(stdout)["namespaces"][0] if stdout else {}, stderr.decode())
+
+        report = json.loads(stdout)["namespaces"][0] if stdout else {}
+        assert_commands_name_their_server(report)
+        return Outcome(report, stderr.decode())
 
 
 CUTOVER = ("--yes", "--watch=0s")

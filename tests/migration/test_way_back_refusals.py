@@ -68,6 +68,15 @@ async def test_an_unfit_target_blocks_before_anything_changes(ends: Ends, source
     assert "has not been opened" in (await ends.back("--finish", code=1)).stderr
 
 
+async def test_the_remedy_for_a_deprecated_namespace_deletes_the_one_at_temporal(ends: Ends) -> None:
+    name = ends.mainstay.namespace
+    ends.temporal.call("RegisterNamespace", workflow_execution_retention_period=RETENTION)
+    ends.temporal.call("DeprecateNamespace")
+
+    blockers = (await ends.back("--dry-run", code=1)).findings("blockers")
+    assert f"`temporal operator namespace delete --address {ends.relay.address} --namespace {name}`" in blockers[name]
+
+
 @long
 async def test_a_deprecated_namespace_needs_another_name(ends: Ends) -> None:
     old = ends.mainstay
