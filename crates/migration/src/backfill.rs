@@ -154,7 +154,10 @@ impl Migration {
                 "schedule",
                 id,
                 &problem,
-                "look for its workflow, and use `temporal schedule backfill`",
+                &format!(
+                    "look for its workflow, and use `{}`",
+                    self.source.command("schedule backfill")
+                ),
             );
             return Ok(());
         }

@@ -90,8 +90,11 @@ impl Migration {
             Some(namespace) if *namespace != self.options.source => return Ok(()),
             Some(namespace) => {
                 namespace.clone_from(&self.options.target);
+                let update = self
+                    .source
+                    .cluster_command("operator nexus endpoint update");
                 let remedy = format!(
-                    "if there are any, run there after the cutover: temporal operator nexus endpoint update --name {name} \
+                    "if there are any, run there after the cutover: {update} --name {name} \
                      --target-url http://TARGET:7243/nexus/endpoints/ID_AT_TARGET/services"
                 );
                 self.warn(
@@ -190,8 +193,11 @@ impl Migration {
             return Ok(true);
         };
 
+        let create = self
+            .target
+            .cluster_command("operator nexus endpoint create");
         let remedy = format!(
-            "add -n {staying}, or run at the target: temporal operator nexus endpoint create --name {name} \
+            "add -n {staying}, or run at the target: {create} --name {name} \
              --target-url http://SOURCE:7243/nexus/endpoints/{id}/services"
         );
         self.block(

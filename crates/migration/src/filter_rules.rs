@@ -46,8 +46,8 @@ impl Migration {
                 &self.options.source,
                 &format!("the source's visibility store is {store}, where some filters find other workflows"),
                 &format!(
-                    "at the target: temporal operator namespace update --namespace {} --data {}={}",
-                    self.target.namespace,
+                    "at the target: {} --data {}={}",
+                    self.target.command("operator namespace update"),
                     FilterRules::KEY,
                     fitting.name()
                 ),

@@ -113,8 +113,11 @@ impl Migration {
 
         // The migration ends now, and no later step will lift the fence.
         if self.accepts_leftovers {
-            let remedy = "when the other runs have ended there, restore the limits that the queues' reasons name with `temporal task-queue config set`";
-            self.warn("namespace", &self.options.source, problem, remedy);
+            let remedy = format!(
+                "when the other runs have ended there, restore the limits that the queues' reasons name with `{}`",
+                self.source.command("task-queue config set")
+            );
+            self.warn("namespace", &self.options.source, problem, &remedy);
         }
         Ok(())
     }

@@ -57,6 +57,10 @@ pub trait Host: Send + Sync {
     fn show(&self, progress: Progress<'_>);
     /// Shows a blocker for which the report has no room.
     fn show_blocker(&self, _: &Finding) {}
+    /// The network address of a side, for the commands that remedies suggest. `None` if it is not known.
+    fn address(&self, _: Side) -> Option<String> {
+        None
+    }
 }
 
 /// Why a step has stopped. It can be repeated.

@@ -151,12 +151,13 @@ impl Migration {
             return Ok(());
         }
 
-        let remedy = "save it with `temporal workflow show`; no id reuse policy will see it";
+        let show = self.source.command("workflow show");
+        let remedy = format!("save it with `{show}`; no id reuse policy will see it");
         match copied {
             Copied::Yes => {}
             Copied::No => {
                 if let Err(stuck) = self.move_family(&run.id).await? {
-                    self.warn("workflow", &stuck.workflow_id, &stuck.problem, remedy);
+                    self.warn("workflow", &stuck.workflow_id, &stuck.problem, &remedy);
                 }
             }
             Copied::Unknown => {
@@ -164,7 +165,7 @@ impl Migration {
                     "the target lacks its closed run {}, which was either deleted there or missed",
                     run.id.run_id
                 );
-                self.warn("workflow", &run.id.workflow_id, &problem, remedy);
+                self.warn("workflow", &run.id.workflow_id, &problem, &remedy);
             }
         }
         Ok(())

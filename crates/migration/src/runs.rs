@@ -536,7 +536,10 @@ impl Migration {
             "workflow",
             id,
             &problem,
-            "save it with `temporal workflow show`; no id reuse policy will see it",
+            &format!(
+                "save it with `{}`; no id reuse policy will see it",
+                self.source.command("workflow show")
+            ),
         );
         self.remove(copy).await?;
         Ok(None)

@@ -267,7 +267,7 @@ impl Migration {
                 "schedule",
                 id,
                 "its buffered actions do not move",
-                "use `temporal schedule backfill`",
+                &format!("use `{}`", self.target.command("schedule backfill")),
             );
             return Ok(next_ns);
         }
@@ -279,7 +279,10 @@ impl Migration {
                 "schedule",
                 id,
                 problem,
-                "check the next actions of `temporal schedule describe` at the target",
+                &format!(
+                    "check the next actions of `{}` at the target",
+                    self.target.command("schedule describe")
+                ),
             );
         }
         Ok(due.get(earlier).copied().unwrap_or(next_ns))
@@ -336,7 +339,7 @@ impl Migration {
                 "schedule",
                 &id,
                 &problem,
-                "use `temporal schedule backfill`",
+                &format!("use `{}`", self.source.command("schedule backfill")),
             );
         }
 

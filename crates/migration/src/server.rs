@@ -118,6 +118,26 @@ impl Server {
         self.host.uptime()
     }
 
+    /// A command of Temporal's CLI for this namespace, such as "workflow delete", for a remedy to suggest.
+    pub(crate) fn command(&self, words: &str) -> String {
+        let command = self.cluster_command(words);
+        format!("{command} --namespace {}", self.namespace)
+    }
+
+    /// As [`Server::command`], for what belongs to no namespace.
+    ///
+    /// Both sides have the same names and ids. Without an address the command would go where the operator's environment
+    /// says, and might delete the live original of a copy.
+    pub(crate) fn cluster_command(&self, words: &str) -> String {
+        let placeholder = match self.side {
+            Side::Source => "ADDRESS_OF_SOURCE",
+            Side::Target => "ADDRESS_OF_TARGET",
+        };
+        let address = self.host.address(self.side);
+        let address = address.as_deref().unwrap_or(placeholder);
+        format!("temporal {words} --address {address}")
+    }
+
     /// The error of a call of this server.
     pub(crate) fn error<Q: Method>(&self, status: Status) -> Error {
         Error::Call {

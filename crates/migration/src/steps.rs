@@ -250,14 +250,17 @@ impl Migration {
             self.block_if_failed(RULES_STAY_OFF, RESTORE_ACCESS, resumed)?;
         }
 
+        let set_limit = self.source.command("task-queue config set");
         self.block_if_failed(
             "task queues may keep their rate limit of 0",
-            "restore the limits that their reasons name with `temporal task-queue config set`, and repeat the command; or add --accept-leftovers",
+            &format!("restore the limits that their reasons name with `{set_limit}`, and repeat the command; or add --accept-leftovers"),
             self.resume_queues().await,
         )?;
+
+        let toggle = self.source.command("schedule toggle");
         self.block_if_failed(
             "schedules may stay paused",
-            "resume those whose note names this command with `temporal schedule toggle`, and repeat the command; or add --accept-leftovers",
+            &format!("resume those whose note names this command with `{toggle}`, and repeat the command; or add --accept-leftovers"),
             self.resume_schedules().await,
         )
     }

@@ -234,7 +234,8 @@ impl Departure {
     ) -> bool {
         let mut obstacle = events
             .iter_mut()
-            .find_map(|event| self.obstacle_in_event(event, attributes));
+            .find_map(|event| self.obstacle_in_event(event, attributes))
+            .map(|(problem, remedy)| (problem, remedy.to_owned()));
         if obstacle.is_none() && run.is_open() {
             obstacle = self.obstacle_in_pending_work(run, events);
         }
@@ -286,7 +287,7 @@ impl Departure {
         &self,
         run: &Run,
         events: &[HistoryEvent],
-    ) -> Option<(String, &'static str)> {
+    ) -> Option<(String, String)> {
         let children = &run.description.pending_children;
         // An activity's id may be used again, so the last event with it counts.
         let mut scheduled = BTreeMap::new();
@@ -306,7 +307,7 @@ impl Departure {
                             "its child {:?} is in namespace {}",
                             a.workflow_id, a.namespace
                         );
-                        return Some((problem, "let the child end"));
+                        return Some((problem, "let the child end".into()));
                     }
                 }
                 _ => {}
@@ -317,9 +318,10 @@ impl Departure {
             let id = &activity.activity_id;
             let is_changed = has_changed(activity.activity_options.as_ref()?, scheduled.get(id)?);
             is_changed.then(|| {
+                let update = self.migration.source.command("activity update-options");
                 (
                     format!("the options of its activity {id:?} were changed, and the target would use the original ones"),
-                    "restore them with `temporal activity update-options --restore-original-options`, or let the activity end",
+                    format!("restore them with `{update} --restore-original-options`, or let the activity end"),
                 )
             })
         })
@@ -327,6 +329,9 @@ impl Departure {
 
     /// Names what every run and schedule loses.
     pub(super) fn name_general_losses(&self) {
+        let show = self.migration.source.command("workflow show");
+        let save_histories = format!("save those that you need with `{show}`");
+
         let losses = [
             (
                 "the start time of each run becomes the time of its import, so its run timeout begins anew. Timers and execution timeouts hold",
@@ -342,7 +347,7 @@ impl Departure {
             ),
             (
                 "the histories of closed runs lose their callbacks, which the target would deliver again",
-                "save those that you need with `temporal workflow show`",
+                save_histories.as_str(),
             ),
         ];
         for (problem, remedy) in losses {

@@ -221,7 +221,10 @@ impl Departure {
                     "workflow",
                     workflow_id,
                     &format!("its run {run_id} is in the way at the target: {reason}"),
-                    "read its history there, and remove it with `temporal workflow delete`; or use --to-namespace",
+                    &format!(
+                        "read its history there, and remove it with `{}`; or use --to-namespace",
+                        self.migration.target.command("workflow delete")
+                    ),
                 ),
                 Standing::Equal | Standing::Copy { .. } | Standing::Unrelated => {}
             }
@@ -334,10 +337,10 @@ impl Departure {
             } = &standing
             {
                 let problem = format!("{identity:?} has used its copy, which stays at the target");
-                let remedy =
-                    "read its history there, and remove it with `temporal workflow delete`";
+                let command = target.command("workflow delete");
+                let remedy = format!("read its history there, and remove it with `{command}`");
                 self.migration
-                    .warn("workflow", &run.id.workflow_id, &problem, remedy);
+                    .warn("workflow", &run.id.workflow_id, &problem, &remedy);
             }
             if !is_doomed(&standing) {
                 return Ok(());

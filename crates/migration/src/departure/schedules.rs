@@ -230,7 +230,10 @@ impl Departure {
                             KIND,
                             &id,
                             "the target has a schedule with its id",
-                            "delete that with `temporal schedule delete`, or use --to-namespace",
+                            &format!(
+                                "delete that with `{}`, or use --to-namespace",
+                                migration.target.command("schedule delete")
+                            ),
                         );
                     }
                 }
@@ -344,13 +347,19 @@ impl Departure {
                 KIND,
                 &id,
                 "the target has a schedule with its id by now, which is left as it is",
-                "compare the two with `temporal schedule describe`",
+                &format!(
+                    "compare it with the source's: `{}`",
+                    migration.target.command("schedule describe")
+                ),
             ),
             SchedulerImport::Refused(refusal) => migration.block(
                 KIND,
                 &id,
                 &format!("the target refuses it: {refusal}"),
-                "create it there with `temporal schedule create`, and repeat the command",
+                &format!(
+                    "create it there with `{}`, and repeat the command",
+                    migration.target.command("schedule create")
+                ),
             ),
         }
         Ok(())
@@ -471,8 +480,10 @@ impl Departure {
             Some(error) if error.is_empty() => return Ok(()),
             Some(error) => format!("the target cannot run it: {error}"),
         };
-        let remedy = "create or update it there with `temporal schedule`, and repeat the command";
-        self.migration.block(KIND, id, &problem, remedy);
+        let create = self.migration.target.command("schedule create");
+        let remedy =
+            format!("create it with `{create}` or update it there, and repeat the command");
+        self.migration.block(KIND, id, &problem, &remedy);
         Ok(())
     }
 }

@@ -69,7 +69,7 @@ impl Departure {
                 "namespace",
                 name,
                 problem,
-                "save them with `temporal workflow show`",
+                &format!("save them with `{}`", source.command("workflow show")),
             );
         }
         Ok(())
@@ -209,7 +209,7 @@ impl Departure {
                     "task queue",
                     &name,
                     "it has a rate limit or fairness weights, which the target's version cannot store",
-                    "upgrade the target, or set the rate in its workers and clear it with `temporal task-queue config set`",
+                    &format!("upgrade the target, or set the rate in its workers and clear it with `{}`", migration.source.command("task-queue config set")),
                 );
             }
         }

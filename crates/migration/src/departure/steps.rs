@@ -238,11 +238,12 @@ impl Departure {
         .await?;
 
         if was_open {
+            let delete = self.migration.target.command("operator namespace delete");
             self.migration.warn(
                 "namespace",
                 &self.migration.options.target,
                 "its runs are still open at the target",
-                "stop the workers there, save what only the target has accepted, and delete its namespace",
+                &format!("stop the workers there, save what only the target has accepted, and delete its namespace with `{delete}`"),
             );
         } else if self.recorded(|record| record.is_importing) {
             let deleted = self.delete_open_copies().await;

@@ -62,11 +62,12 @@ impl Departure {
         let namespace_id = match info {
             Some(info) if info.state() == NamespaceState::Registered => info.id,
             Some(_) => {
+                let delete = self.migration.target.command("operator namespace delete");
                 self.migration.block(
                     "namespace",
                     name,
                     "it is deprecated at the target, where it takes no starts ever again",
-                    "choose another name with --to-namespace, or delete it there with `temporal operator namespace delete`",
+                    &format!("choose another name with --to-namespace, or delete it there with `{delete}`"),
                 );
                 String::new()
             }

@@ -205,6 +205,14 @@ impl Host for Connections {
         output::tell(super::finding_line("blocker", blocker));
     }
 
+    fn address(&self, side: Side) -> Option<String> {
+        let server = match side {
+            Side::Source => &self.source,
+            Side::Target => &self.target,
+        };
+        server.address().map(|(address, _has_tls)| address)
+    }
+
     fn show(
         &self,
         Progress {
