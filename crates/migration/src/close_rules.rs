@@ -5,12 +5,16 @@
 
 use futures_util::{FutureExt, StreamExt};
 use mainstay_api::admin::{GetRunRetentionRequest, ListTaskQueueLimitsRequest};
-use mainstay_api::close_rules::{self, Data, KEPT_ATTRIBUTE, MOVED_TO, PENDING_FILTER};
+use mainstay_api::close_rules::{
+    self, Data, KEPT_ATTRIBUTE, MOVED_TO, NOTICE_PREFIX, PENDING_FILTER, SECRET, TASK_QUEUE, URL,
+};
 use mainstay_api::log::{KeepRun, import_copy::Change};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
-use mainstay_api::temporal::namespace::v1::UpdateNamespaceInfo;
+use mainstay_api::temporal::namespace::v1::{NamespaceConfig, UpdateNamespaceInfo};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::time::{time, time_ns};
+use mainstay_base::features;
+use mainstay_base::sync::lock;
 use tonic::Code;
 
 use crate::passes::SETTLE_TIMEOUT;
@@ -77,6 +81,59 @@ impl Migration {
             .data()
             .await?
             .filter(close_rules::mentions_rules))
+    }
+
+    /// Reports a blocker if the target would refuse the URL of the source's notices, or their secret. It changes nothing.
+    /// `data` and `config` are those of the source's namespace.
+    ///
+    /// No call shows the target's allowlist. So this sends the URL together with a task queue, which the target always
+    /// refuses, but only after it has checked each entry.
+    pub(crate) async fn probe_notice_url(
+        &self,
+        mut data: Data,
+        config: &NamespaceConfig,
+    ) -> Result<()> {
+        // An earlier release knows no notices, and would store the entries.
+        let would_refuse_both = lock(&self.target_limits).feature_level >= features::CLOSE_RULES;
+        if close_rules::value(&data, URL).is_none() || !would_refuse_both {
+            return Ok(());
+        }
+
+        data.retain(|key, _| [URL, SECRET].contains(&key.as_str()));
+        data.insert(TASK_QUEUE.to_owned(), "probe".to_owned());
+        let response = if self.target_id.is_empty() {
+            let register = request!(
+                self.target,
+                api::RegisterNamespaceRequest {
+                    data,
+                    workflow_execution_retention_period: config.workflow_execution_retention_ttl
+                }
+            );
+            self.target.call(&register).await.map(drop)
+        } else {
+            let update_info = Some(UpdateNamespaceInfo {
+                data,
+                ..UpdateNamespaceInfo::default()
+            });
+            let update = request!(self.target, api::UpdateNamespaceRequest { update_info });
+            self.target.call(&update).await.map(drop)
+        };
+        let Err(error) = response else {
+            return Ok(());
+        };
+
+        // Only the refusal of a single entry begins with its key.
+        let refusal = error.refusal()?;
+        if refusal.starts_with(NOTICE_PREFIX) {
+            self.block(
+                "namespace",
+                &self.options.source,
+                &format!("the target refuses it: {refusal}"),
+                "allow the URL at the target, and use the role admin at the source. \
+                 If a Nexus endpoint allows the URL, only --prepare can tell",
+            );
+        }
+        Ok(())
     }
 
     /// Reports a blocker while the source has notices to deliver. They do not move, and would end with the source.

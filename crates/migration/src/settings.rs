@@ -68,7 +68,7 @@ impl Migration {
         self.read_target_limits().await?;
         self.copy_deployments().await?;
         if self.options.is_dry_run {
-            return Ok(());
+            return self.probe_notice_url(info.data, &config).await;
         }
 
         // An earlier migration may have left this key, and the target must obey the rules.
