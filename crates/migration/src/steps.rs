@@ -267,10 +267,9 @@ impl Migration {
 
     async fn delete_target(&self) -> Result<()> {
         // Endpoints name their namespace, and a later migration's has the same name.
-        if self.is_target_replaced().await? {
+        if !self.may_delete_target().await? {
             return Ok(());
         }
-        self.ensure_in_charge().await?;
         self.delete_endpoints().await?;
 
         let delete = DeleteNamespaceRequest {

@@ -39,10 +39,17 @@ impl Migration {
         })
     }
 
-    /// Whether the target's namespace was deleted, and a later migration has made another of its name.
-    pub(crate) async fn is_target_replaced(&self) -> Result<bool> {
+    /// Whether an abort may delete the target's namespace. It may not if that was deleted, and a later migration has made
+    /// another of its name. Otherwise this fails as [`Self::ensure_in_charge`] does.
+    pub(crate) async fn may_delete_target(&self) -> Result<bool> {
         let stored = self.read_record().await?;
-        Ok(!stored.namespace_id.is_empty() && stored.namespace_id != self.target_id)
+        let is_replaced = !stored.namespace_id.is_empty() && stored.namespace_id != self.target_id;
+        if is_replaced {
+            return Ok(false);
+        }
+
+        self.check_in_charge(stored)?;
+        Ok(true)
     }
 
     /// Fails with [`Error::Overtaken`] if another command has taken over. Does nothing in a dry run.
@@ -52,6 +59,10 @@ impl Migration {
         }
 
         let stored = self.read_record().await?;
+        self.check_in_charge(stored)
+    }
+
+    fn check_in_charge(&self, stored: Stored) -> Result<()> {
         let (_, namespace_id) = self.keeper();
         let is_same_namespace = stored.namespace_id == namespace_id;
 
