@@ -192,12 +192,7 @@ impl Shard {
         from_ns: i64,
         visit: &mut dyn FnMut(TimerRow) -> bool,
     ) -> Result<(), StorageError> {
-        self.records(
-            "a timer row",
-            &self.keys().timers_from(from_ns),
-            &after(&self.keys().timers()),
-            visit,
-        )
+        self.scan_timers(from_ns, &after(&self.keys().timers()), visit)
     }
 
     /// Like [`Self::timers_from`], but ends before the rows that are due at `until_ns`.
@@ -210,12 +205,18 @@ impl Shard {
         until_ns: i64,
         visit: &mut dyn FnMut(TimerRow) -> bool,
     ) -> Result<(), StorageError> {
-        self.records(
-            "a timer row",
-            &self.keys().timers_from(from_ns),
-            &self.keys().timers_from(until_ns),
-            visit,
-        )
+        self.scan_timers(from_ns, &self.keys().timers_from(until_ns), visit)
+    }
+
+    /// The end is a key, since no time as an exclusive bound would include the rows that are due at `i64::MAX`.
+    fn scan_timers(
+        &self,
+        from_ns: i64,
+        end_key: &[u8],
+        visit: &mut dyn FnMut(TimerRow) -> bool,
+    ) -> Result<(), StorageError> {
+        let start_key = self.keys().timers_from(from_ns);
+        self.records("a timer row", &start_key, end_key, visit)
     }
 
     /// Visits every message of the outbox, by source slot and sequence, until `visit` answers false.
