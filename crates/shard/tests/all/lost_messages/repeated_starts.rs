@@ -13,18 +13,18 @@ use mainstay_api::temporal::enums::v1::{
 };
 use mainstay_api::temporal::workflowservice::v1::ResetWorkflowExecutionRequest;
 use mainstay_base::features::REPEATED_STARTS;
-use mainstay_shard::{Placement, RecoveredShard, Shard, reconcile};
+use mainstay_shard::{Placement, Reconciliation, RecoveredShard, Shard, reconcile};
 use mainstay_storage::MemoryState;
 
 use super::parent_and_child;
 use super::world::{ResetPoint, SECOND, World, complete, continue_as_new, replica, start_child};
 
 const LEVELS: [u32; 2] = [REPEATED_STARTS - 1, REPEATED_STARTS];
-const PARENTS_SHARD: u32 = 1;
-const CHILDS_SHARD: u32 = 2;
+pub(super) const PARENTS_SHARD: u32 = 1;
+pub(super) const CHILDS_SHARD: u32 = 2;
 
 /// Has a shard lose all but its first entries, and reconciles the shards.
-fn recover(world: &mut World, group: u32, kept: usize) {
+pub(super) fn recover(world: &mut World, group: u32, kept: usize) -> Reconciliation {
     let log = world.logs.get_mut(&group).expect("the shard has a log");
     log.truncate(kept);
     let shortened = replica(group, log);
@@ -41,7 +41,7 @@ fn recover(world: &mut World, group: u32, kept: usize) {
     }
 
     let placement = Placement::of(2, &Default::default());
-    reconcile(&mut groups, &placement).expect("reads");
+    reconcile(&mut groups, &placement).expect("reads")
 }
 
 /// Executes the start that the parent has in its outbox again, and returns the answered run id.
