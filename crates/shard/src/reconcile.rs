@@ -35,7 +35,7 @@ use mainstay_storage::{StateBatch, StateStore, StorageError};
 use crate::overlay::Overlay;
 use crate::relatives::{
     CLOCKS_DIFFER_NS, Home, StopOrder, event, has_missed_stop, is_in_outbox, is_superseded,
-    last_of_chain, time_of,
+    last_of_chain, start_of_expired, time_of,
 };
 use crate::serving::ServedSlots;
 use crate::{Placement, Shard, corrupt, decode, index};
@@ -209,6 +209,11 @@ impl<'a> Comparison<'a> {
             .map_or(0, |recovered| recovered.end_ns)
     }
 
+    /// Whether a run is missing because a retention rule has deleted it.
+    fn has_expired(&self, home: &Home<'_>, run: RunId) -> Result<bool, StorageError> {
+        Ok(start_of_expired(home, run, self.end_ns(home))?.is_some())
+    }
+
     /// Queues a repair. Orphans and repeated starts are reported by name, and so do not count as messages.
     fn repair(&mut self, home: &Home<'_>, repair: Repair) {
         if !matches!(
@@ -280,6 +285,7 @@ impl<'a> Comparison<'a> {
             )?,
         };
         let last = first.map_or(Ok(None), |first| last_of_chain(&child_home, first))?;
+        let has_expired = first.map_or(Ok(false), |first| self.has_expired(&child_home, first))?;
 
         // A reset takes back the starts that are not recorded, and leaves the other children alone.
         let was_superseded = !is_open && is_superseded(home, run, &parent)?;
@@ -292,6 +298,7 @@ impl<'a> Comparison<'a> {
             None if is_withdrawn || is_done => {}
             // Nothing is left of the child, and its shard's log may end before its start: it is lost, and was not deleted.
             None if lives_on
+                && !has_expired
                 && self.end_ns(&child_home) <= heard_of_start(home, &parent, run, child)? =>
             {
                 sometimes!("recovery: lost child started again");
@@ -374,17 +381,21 @@ impl<'a> Comparison<'a> {
             return Ok(());
         };
 
-        // Without its first run, the child is so old that its parent has not forgotten it.
-        let first_start_ns = home
-            .shard
-            .run(&home.entity, first)?
-            .map_or(i64::MIN, |record| record.start_ns);
+        // Without its first run, the child is so old that its parent has not forgotten it, unless a rule has deleted that run.
+        let first_start_ns = match home.shard.run(&home.entity, first)? {
+            Some(first_record) => first_record.start_ns,
+            None => start_of_expired(home, first, self.end_ns(home))?.unwrap_or(i64::MIN),
+        };
         // `end_ns` is the time at which the surviving log of the parent's shard ends. Only a child that began about
         // then or later can have been forgotten.
         let is_recent = first_start_ns.saturating_add(CLOCKS_DIFFER_NS) >= self.end_ns(&parent);
 
+        // A parent that has expired had closed in the surviving log, and so had asked for all of its children.
         let initiated_event_id = details.parent_initiated_event_id;
-        if is_recent && !has_asked_for(&parent, parent_run, initiated_event_id, &home.entity)? {
+        let is_forgotten = is_recent
+            && !has_asked_for(&parent, parent_run, initiated_event_id, &home.entity)?
+            && !self.has_expired(&parent, parent_run)?;
+        if is_forgotten {
             self.findings.orphans.push(home.entity.workflow_id.clone());
             self.repair(home, Repair::Orphan { run });
         } else if record.awaits_parent && record.close_ns == 0 {
@@ -442,7 +453,8 @@ impl<'a> Comparison<'a> {
             self.end_ns(&action_home) <= action.actual_ns.saturating_add(CLOCKS_DIFFER_NS);
         Ok(action_home.group != home.group
             && may_be_after_end
-            && last_of_chain(&action_home, first)?.is_none())
+            && last_of_chain(&action_home, first)?.is_none()
+            && !self.has_expired(&action_home, first)?)
     }
 
     /// Compares a workflow whose end the schedule waits for. Repeats the report of its end, or an order to stop that it missed.

@@ -35,7 +35,7 @@ use mainstay_engine::outbound::awaits_start;
 use mainstay_engine::{EntityKey, Repair, Row, Table, shard_ns, standalone, standalone_activity};
 use mainstay_storage::StorageError;
 
-use crate::relatives::{CLOCKS_DIFFER_NS, Home, event};
+use crate::relatives::{CLOCKS_DIFFER_NS, Home, event, start_of_expired};
 use crate::{METADATA_GROUP, Placement, RecoveredShard, corrupt, decode};
 
 /// What a recovery has made of a Nexus operation.
@@ -550,6 +550,13 @@ impl<'a> Cluster<'a> {
             return Ok(false);
         };
         let handler = self.home(namespace_id, &work.entity_id)?;
+
+        // Retention rules delete only workflows.
+        let end_ns = recovered(self.shards, handler.group)?.end_ns;
+        let is_workflow = !matches!(work.kind, WorkKind::Activity);
+        if is_workflow && start_of_expired(&handler, work.run, end_ns)?.is_some() {
+            return Ok(false);
+        }
 
         let is_missing = match work.kind {
             WorkKind::Workflow => handler.shard.run(&handler.entity, work.run)?.is_none(),

@@ -3,13 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use mainstay_api::record::{ExecutionRecord, RunDetails, RunRecord};
+use mainstay_api::close_rules::{self, RETENTION_PREFIX};
+use mainstay_api::record::{ExecutionRecord, NamespaceRecord, RunDetails, RunRecord};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_base::{RunId, Slot};
+use mainstay_engine::close_rules::shortest_retention_ns;
 use mainstay_engine::{self as engine, EntityKey, MessageId, details_row, shard_ns};
 use mainstay_storage::StorageError;
 
-use crate::Shard;
+use crate::{Shard, decode};
 
 /// How far the clocks of two leaders may be apart.
 pub(crate) const CLOCKS_DIFFER_NS: i64 = 300_000_000_000;
@@ -103,6 +105,43 @@ pub(crate) fn last_of_chain(
     Ok(runs
         .into_iter()
         .max_by_key(|(_, record)| open_until_ns(record)))
+}
+
+/// When a run began that a retention rule has deleted since. `None` if the run exists, if its namespace has never had such
+/// a rule, or if its shard, whose surviving log ends at `end_ns`, may have lost the run.
+///
+/// A rule can delete a run in far less time than [`CLOCKS_DIFFER_NS`], so the clock of a relative cannot tell that from a
+/// loss. The run's id can, since it is dated by the run's own shard.
+pub(crate) fn start_of_expired(
+    home: &Home<'_>,
+    run: RunId,
+    end_ns: i64,
+) -> Result<Option<i64>, StorageError> {
+    let key = home.shard.keys().namespace(&home.entity.namespace_id);
+    let Some(value) = home.shard.store().get(&key)? else {
+        return Ok(None);
+    };
+    let namespace: NamespaceRecord = decode("a namespace", &value)?;
+
+    let has_had_rule = close_rules::entries(&namespace.data, RETENTION_PREFIX)
+        .next()
+        .is_some();
+    if !has_had_rule || home.shard.run(&home.entity, run)?.is_some() {
+        return Ok(None);
+    }
+
+    let latest_start_ns = end_ns.saturating_sub(shortest_retention_ns(&namespace));
+    Ok(time_in_id(run).filter(|start_ns| *start_ns <= latest_start_ns))
+}
+
+/// The time at which a run id was drawn, in nanoseconds. `None` unless it is a UUID of version 7.
+fn time_in_id(run: RunId) -> Option<i64> {
+    // RFC 9562: the first 48 bits are milliseconds, and the next four are the version.
+    let bits = u128::from_be_bytes(run.to_bytes());
+    if (bits >> 76) & 0xf != 7 {
+        return None;
+    }
+    i64::try_from(bits >> 80).ok()?.checked_mul(1_000_000)
 }
 
 /// When a run has closed, by its shard's clock. For an open run that is later than any other time.
