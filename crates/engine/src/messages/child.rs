@@ -215,6 +215,12 @@ pub(crate) fn asked(
         return Ok(done());
     }
 
+    // The run that ended the chain is deleted, as by a shorter retention. Only that one could tell the parent how.
+    let is_end_deleted = !last.details(tx).successor_run_id.is_empty();
+    if is_end_deleted && tx.has(features::CLOSE_RULES) {
+        return Ok(done());
+    }
+
     // The sender becomes the child's parent, and is told at once if the child has ended already.
     belong_to(tx, last, message)?;
     Ok(MessageOutcome {
