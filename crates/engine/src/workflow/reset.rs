@@ -74,6 +74,15 @@ pub(crate) fn reset(
     }
 
     let base = Run::load(tx, &or_default(&request.workflow_execution).run_id)?;
+
+    // A retention rule may have deleted the run that a batch job has created. Its base still names it.
+    if let Some(id) = id_from_batch_job
+        && tx.has(features::CLOSE_RULES)
+        && base.details(tx).reset_run_id.parse::<RunId>() == Ok(id)
+    {
+        return Ok(reply_with_run(id));
+    }
+
     let id = id_from_batch_job.unwrap_or_else(|| tx.new_run_id());
     debug_assert!(id != base.id, "a reset leaves the old run as it was");
 
