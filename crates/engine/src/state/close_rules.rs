@@ -36,7 +36,7 @@ pub(crate) fn retention_ns(namespace: &NamespaceRecord, run: &RunRecord) -> Opti
     let status = close_rules::status_name(run.status());
     let by_rule = rule_ns(&namespace.data, status, &run.workflow_type)?;
 
-    let is_too_short = by_rule < namespace.retention_ns && awaits_comparison(namespace, run);
+    let is_too_short = by_rule < namespace.retention_ns && awaits_finish(namespace);
     (!is_too_short).then_some(by_rule)
 }
 
@@ -50,15 +50,16 @@ fn rule_ns(data: &Data, status: &str, workflow_type: &str) -> Option<i64> {
         .find_map(|key| period_ns(data.get(key)?, &RETENTION_NS))
 }
 
-/// Whether a run exists on both sides of a migration, whose `--finish` has yet to compare the two. That step cannot tell a copy
-/// that the target has deleted from a run that the cutover has missed.
-fn awaits_comparison(namespace: &NamespaceRecord, run: &RunRecord) -> bool {
-    let is_at_source = close_rules::value(&namespace.data, MOVED_TO).is_some();
-    let is_copy_at_target = namespace.migration.as_ref().is_some_and(|migration| {
-        let is_unfinished = matches!(migration.phase(), Phase::Open | Phase::Finishing);
-        is_unfinished && run.start_ns <= migration.opened_ns
-    });
-    is_at_source || is_copy_at_target
+/// Whether the namespace is at either end of a migration whose `--finish` has yet to compare the two. That step cannot tell a copy
+/// that the target has deleted from a run that the cutover has missed. It also passes on late starts and signals each time that
+/// it is repeated, and only the runs that took them know them as duplicates.
+fn awaits_finish(namespace: &NamespaceRecord) -> bool {
+    let is_source = close_rules::value(&namespace.data, MOVED_TO).is_some();
+    let is_target = namespace
+        .migration
+        .as_ref()
+        .is_some_and(|migration| matches!(migration.phase(), Phase::Open | Phase::Finishing));
+    is_source || is_target
 }
 
 /// The longest retention that a run of this type gets if it closes now, with any status, in nanoseconds.
@@ -176,24 +177,18 @@ mod tests {
     }
 
     #[test]
-    fn at_the_target_no_rule_shortens_the_retention_of_a_copy_before_the_finish() {
-        let is_short = |phase: Phase, start_ns: i64| {
+    fn at_the_target_no_rule_shortens_a_retention_before_the_finish() {
+        let is_short = |phase: Phase| {
             let mut target = with_data(&[SHORT]);
             target.migration = Some(Box::new(MigrationRecord {
                 phase: phase as i32,
-                opened_ns: 100,
                 ..MigrationRecord::default()
             }));
-            let run = RunRecord {
-                start_ns,
-                ..closed(Status::Completed, "Order")
-            };
-            retention_ns(&target, &run).is_some()
+            retention_ns(&target, &closed(Status::Completed, "Order")).is_some()
         };
 
-        assert!(!is_short(Phase::Open, 99) && !is_short(Phase::Finishing, 99));
-        assert!(is_short(Phase::Finished, 99));
-        assert!(is_short(Phase::Open, 101));
+        assert!(!is_short(Phase::Open) && !is_short(Phase::Finishing));
+        assert!(is_short(Phase::Finished));
     }
 
     #[test]
