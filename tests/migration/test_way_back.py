@@ -121,6 +121,19 @@ async def test_runs_go_on_at_temporal(ends: Ends) -> None:
     assert "--finish has made the move final" in (await ends.back("--abort", "--accept-repeats", code=1)).stderr
 
 
+async def test_a_child_reports_to_a_reset_parent_whose_earlier_run_is_deleted(ends: Ends) -> None:
+    old, new = ends.mainstay, ends.temporal
+    base = start(old, "parent")
+    start_child(old, "parent", "child")
+    old.call("ResetWorkflowExecution", workflow_execution={"workflow_id": "parent"}, workflow_task_finish_event_id=9, reason="again")
+    old.call("DeleteWorkflowExecution", workflow_execution={"workflow_id": "parent", "run_id": base})
+
+    await ends.back(*CUTOVER)
+
+    decide(new, "child", complete_workflow_execution={})
+    until(lambda: "child_workflow_execution_completed" in events(new, "parent"))
+
+
 async def test_no_scheduled_action_is_missed_or_taken_twice(ends: Ends) -> None:
     old, new = ends.mainstay, ends.temporal
     create_schedule(old, "all")
