@@ -146,6 +146,19 @@ impl Departure {
         Ok(())
     }
 
+    /// How long the target keeps a closed run. It gets the source's retention, unless it has a longer one. That matters for
+    /// the runs that a rule or an operator keeps beyond the source's.
+    async fn retention_at_target_ns(&self) -> Result<i64> {
+        let retention_ns = |described: api::DescribeNamespaceResponse| {
+            let config = described.config.unwrap_or_default();
+            nanos(config.workflow_execution_retention_ttl.as_ref())
+        };
+
+        let source = call!(self.migration.source, api::DescribeNamespaceRequest {}).await?;
+        let target = self.target_namespace().await?;
+        Ok(retention_ns(source).max(target.map_or(0, retention_ns)))
+    }
+
     /// Copies the runs that have closed since the last pass. They never change, so the source may work meanwhile. In a dry run
     /// or after a blocker they are only checked.
     pub(super) async fn copy_closed_runs(&self) -> Result<Sample> {
@@ -155,11 +168,7 @@ impl Departure {
         let calls_before = migration.target.calls();
 
         let attributes = &self.attribute_names().await?;
-        let config = call!(migration.source, api::DescribeNamespaceRequest {})
-            .await?
-            .config;
-        let retention = config.and_then(|config| config.workflow_execution_retention_ttl);
-        let kept_ns = nanos(retention.as_ref()) - EXPIRY_MARGIN.get().as_nanos() as i64;
+        let kept_ns = self.retention_at_target_ns().await? - EXPIRY_MARGIN.get().as_nanos() as i64;
 
         let only_checks = self.is_dry_run() || self.is_blocked();
         let copy = |run: Box<Run>| async move {
