@@ -215,10 +215,25 @@ impl Departure {
                     id.run_id.clone_from(&parent.extended.reset_run_id);
                     replacement = Some(id.run_id.clone());
                 }
-                _ => break,
+                Some(_) => break,
+                // The link is deleted with its run, which a retention rule can do seconds after the reset.
+                None => return self.run_waiting_for(run, &parent.workflow_id).await,
             }
         }
         Ok(replacement)
+    }
+
+    /// The current run of the workflow `parent_id`, if it has this child among its pending ones.
+    async fn run_waiting_for(&self, child: &Run, parent_id: &str) -> Result<Option<String>> {
+        let latest = execution(parent_id, "");
+        let Some(parent) = self.migration.source.describe(&latest).await? else {
+            return Ok(None);
+        };
+
+        let has_child = parent.description.pending_children.iter().any(|pending| {
+            pending.workflow_id == child.id.workflow_id && pending.run_id == child.info.first_run_id
+        });
+        Ok(has_child.then(|| parent.id.run_id.clone()))
     }
 
     /// Imports a history, and returns the target's message if it refuses. Success proves nothing: over a run with the same id
