@@ -15,12 +15,21 @@ const initialShards = 4
 
 // A cluster is the nodes of a round. Only the round's own goroutine starts and stops them.
 type cluster struct {
-	*options
+	options  *options
 	observer observer
 	founders []*node
 	// Three nodes each have a replica of every shard, so a move needs a fourth. It runs only at the end of a round, and a
 	// single node has none.
 	spare *node
+
+	current *program
+	// Nil unless the round is an upgrade.
+	previous *program
+}
+
+// A program is a binary that nodes can run.
+type program struct {
+	path string
 	// An older binary lacks the flag, and has one worker thread for each core.
 	hasThreadFlag bool
 }
@@ -56,14 +65,21 @@ type shardStatus struct {
 func newCluster(ctx context.Context, options *options, founders int, directory string, observer observer) (*cluster, error) {
 	c := &cluster{options: options, observer: observer}
 
-	help, err := c.run(ctx, "server", "start", "--help")
-	if err != nil {
+	var err error
+	if c.current, err = inspectProgram(ctx, options.binary); err != nil {
 		return c, err
 	}
-	c.hasThreadFlag = strings.Contains(help, "--worker-threads")
+
+	firstProgram := c.current
+	if options.previous != "" {
+		if c.previous, err = inspectProgram(ctx, options.previous); err != nil {
+			return c, err
+		}
+		firstProgram = c.previous
+	}
 
 	for number := 1; number <= founders; number++ {
-		founder, err := newNode(number, directory)
+		founder, err := newNode(number, directory, firstProgram)
 		if err != nil {
 			return c, err
 		}
@@ -71,12 +87,20 @@ func newCluster(ctx context.Context, options *options, founders int, directory s
 	}
 
 	if founders > 1 {
-		c.spare, err = newNode(founders+1, directory)
+		c.spare, err = newNode(founders+1, directory, c.current)
 	}
 	return c, err
 }
 
-func newNode(number int, directory string) (*node, error) {
+func inspectProgram(ctx context.Context, path string) (*program, error) {
+	p := &program{path: path}
+
+	help, err := p.run(ctx, "server", "start", "--help")
+	p.hasThreadFlag = strings.Contains(help, "--worker-threads")
+	return p, err
+}
+
+func newNode(number int, directory string, program *program) (*node, error) {
 	port, err := reservePort()
 	if err != nil {
 		return nil, err
@@ -89,7 +113,7 @@ func newNode(number int, directory string) (*node, error) {
 
 	name := fmt.Sprint("node-", number)
 	dataDir := filepath.Join(directory, name)
-	return &node{name: name, port: port, peerPort: peerPort, dataDir: dataDir, logPath: dataDir + ".log"}, nil
+	return &node{name: name, port: port, peerPort: peerPort, dataDir: dataDir, logPath: dataDir + ".log", program: program}, nil
 }
 
 func (c *cluster) allNodes() []*node {
@@ -113,8 +137,8 @@ func (c *cluster) spawn(n *node) error {
 		"server", "start", "--data-dir", n.dataDir, "--listen", loopback(n.port), "--log-format", "json",
 		"--shards", fmt.Sprint(initialShards), "--no-auto-split", "--stop-with-stdin",
 	}
-	if c.hasThreadFlag {
-		arguments = append(arguments, "--worker-threads", fmt.Sprint(c.workerThreads))
+	if n.program.hasThreadFlag {
+		arguments = append(arguments, "--worker-threads", fmt.Sprint(c.options.workerThreads))
 	}
 
 	if len(c.founders) > 1 {
@@ -127,10 +151,10 @@ func (c *cluster) spawn(n *node) error {
 			"--join", strings.Join(peers, ","), "--bootstrap-expect", fmt.Sprint(len(peers)))
 	}
 
-	command := exec.Command(c.binary, arguments...)
+	command := exec.Command(n.program.path, arguments...)
 	command.Env = cleanEnvironment()
-	if c.sleepOneIn > 0 {
-		command.Env = append(command.Env, fmt.Sprint("MAINSTAY_TEST_SLEEP_ONE_IN=", c.sleepOneIn))
+	if c.options.sleepOneIn > 0 {
+		command.Env = append(command.Env, fmt.Sprint("MAINSTAY_TEST_SLEEP_ONE_IN=", c.options.sleepOneIn))
 	}
 	return n.spawn(command, c.observer)
 }
@@ -143,9 +167,9 @@ func cleanEnvironment() []string {
 	})
 }
 
-// run runs a command of the binary, and returns what it printed.
-func (c *cluster) run(ctx context.Context, arguments ...string) (string, error) {
-	command := exec.CommandContext(ctx, c.binary, arguments...)
+// run runs a command of the program, and returns what it printed.
+func (p *program) run(ctx context.Context, arguments ...string) (string, error) {
+	command := exec.CommandContext(ctx, p.path, arguments...)
 	command.Env = cleanEnvironment()
 	var stderr strings.Builder
 	command.Stderr = &stderr
@@ -158,9 +182,9 @@ func (c *cluster) run(ctx context.Context, arguments ...string) (string, error) 
 	return string(stdout), nil
 }
 
-// ask runs a command that calls this node.
+// ask runs a command that calls this node. The command is today's, whatever the node runs.
 func (c *cluster) ask(ctx context.Context, n *node, arguments ...string) (string, error) {
-	return c.run(ctx, slices.Concat(arguments, []string{"--address", loopback(n.port), "--tls=false"})...)
+	return c.current.run(ctx, slices.Concat(arguments, []string{"--address", loopback(n.port), "--tls=false"})...)
 }
 
 func (c *cluster) status(ctx context.Context) (*clusterStatus, error) {

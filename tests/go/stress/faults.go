@@ -34,7 +34,7 @@ type split struct {
 }
 
 // splitUnderStorm splits one of the widest shards, and returns when the storm has died down.
-func (r *round) splitUnderStorm(number int) error {
+func (r *round) splitUnderStorm() error {
 	status, err := r.awaitNoSplit()
 	if err != nil || r.windDown.Err() != nil {
 		return err
@@ -48,7 +48,7 @@ func (r *round) splitUnderStorm(number int) error {
 	fault := faultRotation[r.lane.splitsBegun%len(faultRotation)]
 	r.lane.splitsBegun++
 
-	storm, err := r.startStorm(number, source.upperHalf(), shards)
+	storm, err := r.startStorm(source.upperHalf(), shards)
 	if err == nil {
 		r.splits = append(r.splits, split{stormFamily: storm.family, target: target})
 		err = r.split(source.Group, target, fault, r.victim(status, source.Group))
@@ -185,7 +185,7 @@ func (r *round) operate(arguments ...string) error {
 }
 
 // moveUnderStorm adds the spare node, to which the balancer then moves replicas.
-func (r *round) moveUnderStorm(number int) error {
+func (r *round) moveUnderStorm() error {
 	status, err := r.awaitNoSplit()
 	if err != nil {
 		return err
@@ -196,7 +196,7 @@ func (r *round) moveUnderStorm(number int) error {
 		return err
 	}
 
-	storm, err := r.startStorm(number, allSlots, status.Shards)
+	storm, err := r.startStorm(allSlots, status.Shards)
 	defer func() { <-storm.stop() }()
 	if err != nil {
 		return err

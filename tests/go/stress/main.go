@@ -30,6 +30,7 @@ const (
 // options are the flags.
 type options struct {
 	binary   string
+	previous string
 	judge    string
 	evidence string
 	keep     bool
@@ -70,6 +71,7 @@ func parseOptions(arguments []string) (*options, error) {
 	o := &options{}
 	flags := flag.NewFlagSet("stress", flag.ContinueOnError)
 	flags.StringVar(&o.binary, "binary", os.Getenv("MAINSTAY_BIN"), "the server to test; also MAINSTAY_BIN")
+	flags.StringVar(&o.previous, "previous", "", "the server of the previous release: each round begins with it, and is upgraded and rolled back")
 	flags.StringVar(&o.judge, "judge", "", "the program mainstay-sim, whose oracles judge the histories")
 	flags.StringVar(&o.evidence, "evidence", os.TempDir(), "where each round has its directory, which stays if the round fails")
 	flags.BoolVar(&o.keep, "keep", false, "keep the directories of clean rounds too")
@@ -107,6 +109,11 @@ func parseOptions(arguments []string) (*options, error) {
 	var err error
 	if o.binary, err = findProgram("-binary", o.binary); err != nil {
 		return nil, err
+	}
+	if o.previous != "" {
+		if o.previous, err = findProgram("-previous", o.previous); err != nil {
+			return nil, err
+		}
 	}
 	if o.judge, err = findProgram("-judge", o.judge); err != nil {
 		return nil, err

@@ -28,6 +28,8 @@ type node struct {
 	dataDir  string
 	logPath  string
 
+	// What it runs at its next start.
+	program *program
 	// Nil while the node is down.
 	process *process
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.temporal.io/sdk/client"
@@ -36,8 +37,14 @@ type round struct {
 	windDown      context.Context
 	beginWindDown context.CancelFunc
 
-	ledger ledger
-	splits []split
+	ledger      ledger
+	splits      []split
+	stormsBegun int
+
+	// The feature level of the previous release. It is set before the load begins.
+	previousLevel uint32
+	// When the last node with the previous release stopped, in Unix nanoseconds. The largest value while one runs.
+	previousRunsUntil atomic.Int64
 
 	mutex      sync.Mutex
 	violations []string
@@ -88,7 +95,12 @@ func (r *round) play() {
 	var err error
 	r.cluster, err = newCluster(r.ctx, r.lane.options, r.lane.nodeCount, r.directory, r)
 	defer r.cluster.release()
-	if !r.check(err) || !r.check(r.startNodes(r.cluster.founders...)) {
+	if !r.check(err) {
+		return
+	}
+
+	r.notePrograms()
+	if !r.check(r.startNodes(r.cluster.founders...)) {
 		return
 	}
 
@@ -116,24 +128,41 @@ func (r *round) play() {
 func (r *round) disturbUnderLoad() {
 	splits := r.size.splits
 
-	r.startSteadyLoad(splits)
-	drainBacklog := sync.OnceFunc(r.buildBacklog(r.size.backlog))
+	var drainBacklog func()
+	if r.cluster.previous == nil {
+		drainBacklog = r.startLoad(splits)
+	} else {
+		// The load needs features that a new cluster has only once its level has risen.
+		if !r.check(r.awaitPreviousLevel()) {
+			return
+		}
 
-	for number := 1; number <= splits && r.windDown.Err() == nil; number++ {
+		drainBacklog = r.startLoad(splits + rollsPerUpgrade*r.lane.nodeCount)
+		r.check(r.upgradeThereAndBack(drainBacklog))
+	}
+
+	// An upgrade has made the first split.
+	for number := len(r.splits) + 1; number <= splits && r.windDown.Err() == nil; number++ {
 		// The backlog lies through the first half of the splits, and is dispatched during the others.
 		if number > splits/2 {
 			drainBacklog()
 		}
-		r.check(r.splitUnderStorm(number))
+		r.check(r.splitUnderStorm())
 	}
 	drainBacklog()
 
 	if r.cluster.spare != nil && r.windDown.Err() == nil {
-		r.check(r.moveUnderStorm(splits + 1))
+		r.check(r.moveUnderStorm())
 	}
 
 	r.beginWindDown()
 	r.load.Wait()
+}
+
+// startLoad starts the steady load for a round of so many storms. The returned function has the backlog dispatched.
+func (r *round) startLoad(storms int) (drainBacklog func()) {
+	r.startSteadyLoad(storms)
+	return sync.OnceFunc(r.buildBacklog(r.size.backlog))
 }
 
 // startNodes starts these nodes, and waits until each serves.
@@ -153,14 +182,17 @@ func (r *round) startNodes(nodes ...*node) error {
 			return err
 		}
 
+		// The known races of the previous release are not provoked.
+		isUnderTest := node.program == r.cluster.current
+
 		preemption := "no sleeps"
 		if node.process.hasSleeps.Load() {
 			preemption = fmt.Sprintf("sleeps at one point in %d", r.lane.sleepOneIn)
-		} else if node.process.slowOneThread() {
+		} else if isUnderTest && node.process.slowOneThread() {
 			preemption = "no sleeps, but one slow thread"
 		}
 		threads := "its default number of"
-		if r.cluster.hasThreadFlag {
+		if node.program.hasThreadFlag {
 			threads = fmt.Sprint(r.lane.workerThreads)
 		}
 		r.say("%s runs with %s worker threads and %s", node.name, threads, preemption)

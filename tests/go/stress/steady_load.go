@@ -33,7 +33,7 @@ const (
 	deploymentName   = "stress"
 	rampPercentage   = 40
 	// There are four changes of the routing. A split takes at least 15 seconds, so they spread over most of a round.
-	routingPausePerSplit = 3 * time.Second
+	routingPausePerStorm = 3 * time.Second
 
 	backlogQueue        = "backlog"
 	maxBacklogPerSource = 100
@@ -42,7 +42,17 @@ const (
 // The simulator's oracle knows the builds by these names.
 var builds = []string{"1", "2", "3"}
 
-func (r *round) startSteadyLoad(splits int) {
+// A counterRead is a query or an update that asked a counter how many signals it has seen.
+type counterRead struct {
+	// Just before the first signal since the previous read.
+	signalsSentAt time.Time
+	acknowledged  int
+	seen          int
+	// What the previous read of that counter saw.
+	seenBefore int
+}
+
+func (r *round) startSteadyLoad(storms int) {
 	for client := range counterClients {
 		r.goLoop(fmt.Sprint("counter-", client), 0, r.readAfterSignals)
 	}
@@ -54,7 +64,7 @@ func (r *round) startSteadyLoad(splits int) {
 	r.goLoop("schedule", 0, r.runSchedule)
 
 	if r.check(r.startVersionedWorkers()) {
-		r.goLoad(func() error { return r.promoteBuilds(time.Duration(splits) * routingPausePerSplit) })
+		r.goLoad(func() error { return r.promoteBuilds(time.Duration(storms) * routingPausePerStorm) })
 		for client := range versionedClients {
 			workflowType := []string{"Pinned", "AutoUpgrade", "AutoUpgrade"}[client]
 			r.goLoop(fmt.Sprint(versionedPrefix, client), 0, func(id string) error { return r.execute(id, versionedQueue, workflowType) })
@@ -83,49 +93,59 @@ func (r *round) readAfterSignals(id string) error {
 		return err
 	}
 
-	acknowledged := 0
-	for read := 0; read < readsPerCounter && r.pause(readPause); read++ {
+	var read counterRead
+	for number := 0; number < readsPerCounter && r.pause(readPause); number++ {
+		read.signalsSentAt = time.Now()
+
 		// The first signal schedules a workflow task. The second then often arrives just after that task's start, and is
 		// buffered behind it: the read must not join that task.
 		for range 2 {
-			if err := r.signal(id, fmt.Sprint("signal-", id, "-", acknowledged)); err != nil {
+			if err := r.signal(id, fmt.Sprint("signal-", id, "-", read.acknowledged)); err != nil {
 				return err
 			}
-			acknowledged++
+			read.acknowledged++
 		}
 
-		// A stale read winds the round down, and the workflow is still finished below.
-		if read%2 == 0 {
-			r.check(r.query(id, acknowledged))
+		name := "a query"
+		read.seenBefore = read.seen
+		if number%2 == 0 {
+			read.seen, err = r.query(id)
 		} else {
-			r.check(r.update(run, fmt.Sprint("update-", read), acknowledged))
+			name = fmt.Sprint("update-", number)
+			read.seen, err = r.update(run, name, read.acknowledged)
+		}
+
+		// A violation winds the round down, and the workflow is still finished below.
+		switch {
+		case err != nil:
+			r.check(err)
+		case r.isExcused(read):
+			r.lane.tally.add(countExcusedReads, 1)
+		case read.seen != read.acknowledged:
+			r.violate("[fresh-queries] %s of %s saw %d signals after %d were acknowledged", name, id, read.seen, read.acknowledged)
 		}
 	}
 
 	return r.finish(run)
 }
 
-func (r *round) query(id string, acknowledged int) error {
-	var seen int
-	err := r.call("a query of "+id, func(ctx context.Context) error {
+// query returns how many signals a counter has seen.
+func (r *round) query(id string) (seen int, err error) {
+	err = r.call("a query of "+id, func(ctx context.Context) error {
 		answer, err := r.client.QueryWorkflow(ctx, id, "", countQuery)
 		if err != nil {
 			return err
 		}
 		return answer.Get(&seen)
 	})
-	if err != nil {
-		return err
+	if err == nil {
+		r.lane.tally.add(countQueries, 1)
 	}
-
-	r.lane.tally.add(countQueries, 1)
-	if seen != acknowledged {
-		return fmt.Errorf("[fresh-queries] a query of %s saw %d signals after %d were acknowledged", id, seen, acknowledged)
-	}
-	return nil
+	return seen, err
 }
 
-func (r *round) update(run client.WorkflowRun, updateID string, acknowledged int) error {
+// update returns how many signals a counter has seen. The update itself fails unless these are the acknowledged ones.
+func (r *round) update(run client.WorkflowRun, updateID string, acknowledged int) (seen int, err error) {
 	options := client.UpdateWorkflowOptions{
 		WorkflowID:   run.GetID(),
 		UpdateID:     updateID,
@@ -135,8 +155,8 @@ func (r *round) update(run client.WorkflowRun, updateID string, acknowledged int
 	}
 
 	var result string
-	var staleness error
-	err := r.call(updateID+" of "+run.GetID(), func(ctx context.Context) error {
+	seen = acknowledged
+	err = r.call(updateID+" of "+run.GetID(), func(ctx context.Context) error {
 		handle, err := r.client.UpdateWorkflow(ctx, options)
 		if err != nil {
 			return err
@@ -144,18 +164,17 @@ func (r *round) update(run client.WorkflowRun, updateID string, acknowledged int
 
 		err = handle.Get(ctx, &result)
 		if failure, hasFailed := errors.AsType[*temporal.ApplicationError](err); hasFailed && failure.Type() == staleReadError {
-			staleness = fmt.Errorf("[fresh-queries] %s of %s %s", updateID, run.GetID(), failure.Message())
-			return nil
+			return failure.Details(&seen)
 		}
 		return err
 	})
-	if err != nil || staleness != nil {
-		return errors.Join(err, staleness)
+	if err != nil || seen != acknowledged {
+		return seen, err
 	}
 
 	r.lane.tally.add(countUpdates, 1)
 	r.ledger.noteUpdate(updateRecord{WorkflowID: run.GetID(), RunID: run.GetRunID(), ID: updateID, Result: result})
-	return nil
+	return seen, nil
 }
 
 func (r *round) createNexusEndpoint() error {

@@ -36,7 +36,7 @@ const (
 	parentStepPause    = time.Millisecond
 )
 
-// A storm is the heavy load around one split or move. It is aimed at the slots that move:
+// A storm is the heavy load around one split, move or restart. It is aimed at the slots that move:
 //
 //   - Floods fill the outbox of one shard, so that reading it takes long.
 //   - Parents on all shards keep sending signals and starting children, whether or not the earlier ones have arrived.
@@ -61,8 +61,9 @@ type stormTargets struct {
 
 // startStorm returns when the floods have filled the outbox, and the parents are sending.
 // The caller must call stop, also after an error.
-func (r *round) startStorm(number int, moving slotRange, shards []shardStatus) (*storm, error) {
-	s := &storm{round: r, family: fmt.Sprint("storm-", number)}
+func (r *round) startStorm(moving slotRange, shards []shardStatus) (*storm, error) {
+	r.stormsBegun++
+	s := &storm{round: r, family: fmt.Sprint("storm-", r.stormsBegun)}
 
 	for _, slots := range []slotRange{moving, allSlots} {
 		for range sinksPerRange {

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -51,6 +52,50 @@ func TestOnlyErrorsOfFaultsAreRetried(t *testing.T) {
 	for err, want := range isRetried {
 		if got := isTransient(err); got != want {
 			t.Errorf("isTransient(%q) is %t", err, got)
+		}
+	}
+}
+
+func TestStaleReadsAreExcusedOnlyBesideThePreviousRelease(t *testing.T) {
+	current, previous := &program{path: "current"}, &program{path: "previous"}
+	founder := &node{program: current}
+	r := &round{cluster: &cluster{founders: []*node{founder}, current: current}}
+	earlier := counterRead{signalsSentAt: time.Now().Add(-time.Hour), acknowledged: 2, seen: 1}
+	later := counterRead{signalsSentAt: time.Now().Add(time.Hour), acknowledged: 2, seen: 1}
+
+	r.notePrograms()
+	if r.isExcused(earlier) {
+		t.Error("a stale read is excused in a round without an upgrade")
+	}
+
+	r.cluster.previous = previous
+	r.previousLevel = lastLevelWithOvertaking
+	founder.program = previous
+	r.notePrograms()
+	if !r.isExcused(later) {
+		t.Error("a stale read is not excused beside the previous release")
+	}
+
+	founder.program = current
+	r.notePrograms()
+	if !r.isExcused(earlier) || r.isExcused(later) {
+		t.Error("after the upgrade, only a read that began before it must be excused")
+	}
+
+	r.previousLevel++
+	if r.isExcused(earlier) {
+		t.Error("a stale read is excused beside a release that lacks the race")
+	}
+}
+
+func TestOnlyOvertakenSignalsAreExcused(t *testing.T) {
+	r := &round{previousLevel: lastLevelWithOvertaking}
+	r.previousRunsUntil.Store(math.MaxInt64)
+
+	for seen, want := range map[int]bool{7: false, 8: true, 9: true, 10: false, 11: false} {
+		read := counterRead{signalsSentAt: time.Now(), acknowledged: 10, seen: seen, seenBefore: 8}
+		if got := r.isExcused(read); got != want {
+			t.Errorf("isExcused is %t for a read that saw %d of 10 signals, after one that saw 8", got, seen)
 		}
 	}
 }

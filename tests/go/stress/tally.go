@@ -16,6 +16,9 @@ const (
 	countKills
 	countDrains
 	countMoves
+	countUpgrades
+	countDowngrades
+	countExcusedReads
 	countRuns
 	countEvents
 	countChildren
@@ -38,6 +41,9 @@ var countNames = [countKinds]string{
 	countKills:           "kills",
 	countDrains:          "drains",
 	countMoves:           "moves of replicas",
+	countUpgrades:        "upgrades of nodes",
+	countDowngrades:      "downgrades of nodes",
+	countExcusedReads:    "stale reads beside the previous release",
 	countRuns:            "runs",
 	countEvents:          "events",
 	countChildren:        "children",

@@ -55,7 +55,7 @@ func (r *round) checkDataDirectories() {
 
 	for _, node := range started {
 		ctx, cancel := context.WithTimeout(r.ctx, r.lane.timeout)
-		if _, err := r.cluster.run(ctx, "data", "check", node.dataDir); err != nil {
+		if _, err := r.cluster.current.run(ctx, "data", "check", node.dataDir); err != nil {
 			r.violate("[data-check] %v", err)
 		}
 		cancel()

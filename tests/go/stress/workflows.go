@@ -73,7 +73,7 @@ func Counter(ctx workflow.Context) error {
 	err = workflow.SetUpdateHandler(ctx, expectUpdate, func(ctx workflow.Context, acknowledged int) (string, error) {
 		if seen() != acknowledged {
 			message := fmt.Sprintf("saw %d signals after %d were acknowledged", seen(), acknowledged)
-			return "", temporal.NewApplicationError(message, staleReadError)
+			return "", temporal.NewApplicationError(message, staleReadError, seen())
 		}
 		// The simulator's oracle expects this result.
 		return "updated-" + workflow.GetCurrentUpdateInfo(ctx).ID, nil
