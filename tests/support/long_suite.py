@@ -1,4 +1,4 @@
-"""What runs only with MAINSTAY_CLUSTER_LONG=1, or in the gate only in its turn. `xtask/src/long.rs` must name each file that uses this."""
+"""What runs only with MAINSTAY_CLUSTER_LONG=1, or in the gate only in its turn. `xtask/src/long/steps.rs` must name each file that uses this."""
 
 from collections.abc import Iterable
 

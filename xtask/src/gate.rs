@@ -8,7 +8,7 @@ use crate::cargo::{Profile, build_directory, build_server};
 use crate::report::{Report, Row, quoted};
 use crate::scheduler::{Finished, Job, Priority, Scheduler};
 use crate::suites::{Needs, SUITES, Suite, Tier};
-use crate::{Failure, processes, setup, tidy};
+use crate::{Failure, long, processes, setup, tidy};
 
 /// The task by which `xtask` has a child process of its own run one suite.
 pub const CHILD_TASK: &str = "run-suite";
@@ -23,7 +23,7 @@ const LOG_LINES: usize = 30;
 /// These come before the suites, and print as they go: a first build takes minutes, and says how many.
 const TIDY: &str = "tidy";
 const SERVER: &str = "server";
-const OPTIMISED_SERVER: &str = "optimised server";
+pub const OPTIMISED_SERVER: &str = "optimised server";
 
 /// What the command line asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -160,8 +160,7 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
     let selection = Selection::parse(words)?;
     let suites: Vec<&Suite> = SUITES.iter().filter(|suite| selection.has(suite)).collect();
     // Now, since a build may replace the file.
-    let xtask =
-        env::current_exe().map_err(|error| format!("xtask does not find its own file: {error}"))?;
+    let xtask = own_file()?;
     let given = selection.binary.map(|file| {
         file.canonicalize()
             .map_err(|error| format!("{}: {error}", file.display()))
@@ -221,7 +220,13 @@ pub fn test(words: &[String], report: &mut Report) -> Result<(), Failure> {
 /// The child's side: runs one suite and prints its result for the parent.
 pub fn run_as_child(words: &[String]) -> Result<(), Failure> {
     processes::end_with_parent();
-    let suite = SUITES
+
+    // A step of the long tier may have the name of a suite.
+    let (suites, words) = match words {
+        [flag, rest @ ..] if flag == long::FLAG => (long::STEPS, rest),
+        _ => (SUITES.as_slice(), words),
+    };
+    let suite = suites
         .iter()
         .find(|suite| words.first().is_some_and(|name| name == suite.name));
     let suite = suite.ok_or(format!(
@@ -245,37 +250,54 @@ fn limit() -> Result<usize, Failure> {
     }
 }
 
-fn job(suite: &Suite, xtask: &Path, server: Option<&Path>) -> Job {
-    let mut words: Vec<OsString> = vec![xtask.into(), CHILD_TASK.into(), suite.name.into()];
+/// The program that runs the children.
+pub fn own_file() -> Result<PathBuf, Failure> {
+    env::current_exe().map_err(|error| format!("xtask does not find its own file: {error}"))
+}
+
+/// The child process that runs a suite.
+pub fn job(suite: &Suite, xtask: &Path, server: Option<&Path>) -> Job {
+    let mut words: Vec<OsString> = vec![xtask.into(), CHILD_TASK.into()];
+    if suite.tier == Tier::Long {
+        words.push(long::FLAG.into());
+    }
+    words.push(suite.name.into());
     words.extend(server.map(OsString::from));
+
     Job {
         name: suite.name,
         priority: suite.priority,
         after: suite.after,
         words,
-        log: log_of(suite.name),
+        log: log_folder(suite.tier).join(format!("{}.log", suite.name.replace(' ', "-"))),
     }
 }
 
-fn log_of(suite: &str) -> PathBuf {
-    build_directory()
-        .join("logs")
-        .join(format!("{}.log", suite.replace(' ', "-")))
+/// The long tier has a folder of its own, so that a gate does not replace logs that took hours.
+pub fn log_folder(tier: Tier) -> PathBuf {
+    match tier {
+        Tier::Quick | Tier::Rest => build_directory().join("logs"),
+        Tier::Long => build_directory().join("logs/long"),
+    }
 }
 
-fn note(
-    Finished {
+fn note(finished: Finished, selection: &Selection<'_>, report: &mut Report) {
+    if finished.priority != Priority::Optional {
+        let repeat = selection.repeat(finished.name);
+        report.add(row_of(finished, &repeat));
+    }
+}
+
+/// The result of a child. If it has failed, this shows the end of its log, and `repeat` is the command that runs it again.
+pub fn row_of(finished: Finished, repeat: &str) -> Row {
+    let Finished {
         name,
-        priority,
         status,
         output,
-    }: Finished,
-    selection: &Selection<'_>,
-    report: &mut Report,
-) {
-    if priority == Priority::Optional {
-        return;
-    }
+        log,
+        ..
+    } = finished;
+
     let (printed, result) = output.rsplit_once(RESULT).unwrap_or((&output, ""));
     let mut row = result
         .lines()
@@ -288,6 +310,7 @@ fn note(
             );
             Row::measure(name, |_| Ok(Err(failure)))
         });
+
     if row.has_failed() {
         let hidden = if setup::is_ci() || Report::goes_on() {
             0
@@ -298,9 +321,9 @@ fn note(
             .lines()
             .skip(hidden)
             .for_each(|line| println!("  | {line}"));
-        row.explain(&selection.repeat(name), &log_of(name));
+        row.explain(repeat, &log);
     }
-    report.add(row);
+    row
 }
 
 #[cfg(test)]
@@ -404,6 +427,7 @@ mod tests {
                 priority: Priority::Normal,
                 status,
                 output: "3 passed\n".into(),
+                log: "go.log".into(),
             },
             &Selection::parse(&[]).expect("understood"),
             &mut report,

@@ -51,7 +51,8 @@ const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | 
          --all installs what is missing and runs every suite; --rest [--skip NAME] those that the quick tier lacks; or name suites.
          XTASK_JOBS says how many run at once.
          --binary FILE runs only those that test a built server, against that one; --sdk runs instead the programs of all SDKs:
-         Python, Go, TypeScript, Java, and the examples; --long what takes hours: a cluster under every fault, 100 failovers
+         Python, Go, TypeScript, Java, and the examples.
+         --long [NAME…] runs what takes hours, one step after the other, or only the named steps; --long --list lists them
   lint   format and linters: Rust as a whole, other languages' new files
   ci     the read-only gate: lint, documentation, tests, 300 fresh seeds of swarm; --long fuzzes a minute for each target
   fix    format the code and apply clippy's suggestions
@@ -123,7 +124,7 @@ fn main() -> ExitCode {
 fn test(words: &[String]) -> Result<(), Failure> {
     let mut report = Report::begin();
     match words.first().map(String::as_str) {
-        Some("--long") => return long::run_all(),
+        Some(long::FLAG) => return long::command(&words[1..]),
         Some("--sdk") => suites::sdk(&mut report)?,
         _ => gate::test(words, &mut report)?,
     }

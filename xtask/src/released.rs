@@ -9,7 +9,7 @@ use crate::cargo::{self, Profile, first_build};
 use crate::report::Missing;
 use crate::{Failure, rocksdb, run, setup};
 
-/// A released commit.
+/// A released commit. Each has a step in `cargo xtask test --long`.
 pub struct Release {
     version: &'static str,
     commit: &'static str,
@@ -18,19 +18,19 @@ pub struct Release {
 }
 
 /// Feature level 1.
-const FIRST: Release = Release {
+pub const FIRST: Release = Release {
     version: "0.1.0",
     commit: "b00438e7df8bf78a97edc13e2678f46b67d0dbc6",
     package: "mainstay-server",
 };
 /// Feature level 2.
-const SECOND: Release = Release {
+pub const SECOND: Release = Release {
     version: "0.1.1",
     commit: "491048c2bca25f2c10fa698dd23b23350b0ac141",
     package: "mainstay",
 };
 /// Feature level 3.
-const THIRD: Release = Release {
+pub const THIRD: Release = Release {
     version: "0.1.2",
     commit: "1ea8f0be1f37d5564089e27d655408c282e4a8c3",
     package: "mainstay",
@@ -41,7 +41,6 @@ pub const LATEST: Release = Release {
     commit: "c0be0ffa54dd744c1f33f753ec3702f528215c7b",
     package: "mainstay",
 };
-pub const ALL: [Release; 4] = [FIRST, SECOND, THIRD, LATEST];
 
 pub const LOG_DIGESTS: &str = "log_digests";
 

@@ -170,27 +170,28 @@ impl Report {
             .unwrap_or_default()
             .max(5);
         let mut text = format!(
-            "{:widest$}  passed  failed  skipped  seconds  CPU seconds\n",
+            "{:widest$}  result   passed  failed  skipped  seconds  CPU seconds\n",
             "suite"
         );
-        for Row {
-            suite,
-            counts,
-            seconds,
-            cpu_seconds,
-            ..
-        } in &self.rows
-        {
+        for row in &self.rows {
+            let Row {
+                suite,
+                counts,
+                seconds,
+                cpu_seconds,
+                ..
+            } = row;
             let Counts {
                 passed,
                 failed,
                 skipped,
                 ..
             } = counts;
+            let result = row.result();
             let cpu = cpu_seconds.map_or("-".into(), |cpu| cpu.to_string());
             let _ = writeln!(
                 text,
-                "{suite:widest$}  {passed:6}  {failed:6}  {skipped:7}  {seconds:7}  {cpu:>11}"
+                "{suite:widest$}  {result:7}  {passed:6}  {failed:6}  {skipped:7}  {seconds:7}  {cpu:>11}"
             );
         }
         // The reasons of single tests are in the logs.
@@ -257,6 +258,16 @@ impl Row {
 
     pub fn has_failed(&self) -> bool {
         self.counts.failed > 0
+    }
+
+    fn result(&self) -> &'static str {
+        if self.is_missing {
+            "skipped"
+        } else if self.has_failed() {
+            "FAILED"
+        } else {
+            "ok"
+        }
     }
 
     /// Says how a suite that failed is run again, and where its output is.

@@ -56,6 +56,8 @@ pub struct Finished {
     pub status: Result<ExitStatus, Failure>,
     /// Standard output and standard error, in the order in which they were written.
     pub output: String,
+    /// The file that has the output.
+    pub log: PathBuf,
 }
 
 pub struct Scheduler {
@@ -84,7 +86,7 @@ impl Scheduler {
 
     /// Runs all jobs, and hands each to `finished` as soon as it has ended.
     pub fn run(mut self, mut finished: impl FnMut(Finished)) {
-        let mut progress = Progress::begin("running suites side by side", None);
+        let mut progress = Progress::begin("running suites", None);
         loop {
             self.collect();
             self.start_ready();
@@ -144,12 +146,18 @@ impl Scheduler {
                 }),
                 Err(error) => {
                     let status = Err(format!("it did not start: {error}"));
-                    let Job { name, priority, .. } = job;
+                    let Job {
+                        name,
+                        priority,
+                        log,
+                        ..
+                    } = job;
                     self.finished.push(Finished {
                         name,
                         priority,
                         status,
                         output: String::new(),
+                        log,
                     });
                 }
             }
@@ -186,6 +194,7 @@ impl Running {
                 .and(status?)
                 .map_err(|error| format!("its result cannot be read: {error}")),
             output: String::from_utf8_lossy(&self.output).into_owned(),
+            log: self.job.log.clone(),
         })
     }
 }

@@ -26,13 +26,15 @@ const LOW_PRIORITY_WITHIN: Duration = Duration::from_secs(7_200);
 /// The variable by which suites choose their samples, so that each case has its turn in some commits.
 const SAMPLE_COMMIT: &str = "MAINSTAY_SAMPLE_COMMIT";
 
-/// `cargo xtask test --all` runs both.
+/// `cargo xtask test --all` runs the first two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tier {
     /// The README's command. It needs only what the README names: no root, system packages, browser or git history.
     Quick,
     /// Its server is optimised: without that, the suites with clusters and load take several times as long.
     Rest,
+    /// The steps of `cargo xtask test --long`, which [`crate::long`] lists.
+    Long,
 }
 
 /// What must be there before a suite starts.
@@ -46,14 +48,20 @@ pub enum Needs {
     Server,
 }
 
+/// Runs tests against a server, with these arguments for their runner.
+type Runner = fn(&Path, &[&str], &mut Counts) -> Outcome;
+
 #[derive(Clone, Copy)]
 enum Work {
     Alone(fn(&mut Counts) -> Outcome),
     Against(fn(&Path, &mut Counts) -> Outcome),
+    WithArguments(Runner, &'static [&'static str]),
 }
 
 pub struct Suite {
     pub name: &'static str,
+    /// What `cargo xtask test --long --list` says of a step. It is empty in the other tiers.
+    pub summary: &'static str,
     pub tier: Tier,
     pub priority: Priority,
     pub needs: Needs,
@@ -65,9 +73,10 @@ pub struct Suite {
 }
 
 impl Suite {
-    const fn of_server(name: &'static str, work: fn(&Path, &mut Counts) -> Outcome) -> Self {
+    pub const fn of_server(name: &'static str, work: fn(&Path, &mut Counts) -> Outcome) -> Self {
         Self {
             name,
+            summary: "",
             tier: Tier::Rest,
             priority: Priority::Normal,
             needs: Needs::Server,
@@ -77,16 +86,42 @@ impl Suite {
         }
     }
 
-    const fn of_workspace(name: &'static str, work: fn(&mut Counts) -> Outcome) -> Self {
+    pub const fn of_workspace(name: &'static str, work: fn(&mut Counts) -> Outcome) -> Self {
         let needs = Needs::BuildDirectory;
         Self {
             name,
+            summary: "",
             tier: Tier::Rest,
             priority: Priority::Normal,
             needs,
             after: &[],
             prepares: &[],
             work: Work::Alone(work),
+        }
+    }
+
+    pub const fn of_runner(
+        name: &'static str,
+        runner: Runner,
+        arguments: &'static [&'static str],
+    ) -> Self {
+        Self {
+            name,
+            summary: "",
+            tier: Tier::Rest,
+            priority: Priority::Normal,
+            needs: Needs::Server,
+            after: &[],
+            prepares: &[],
+            work: Work::WithArguments(runner, arguments),
+        }
+    }
+
+    pub const fn long(self, summary: &'static str) -> Self {
+        Self {
+            summary,
+            tier: Tier::Long,
+            ..self
         }
     }
 
@@ -118,7 +153,16 @@ impl Suite {
 
     /// Whether a server must be built for it.
     pub fn takes_server(&self) -> bool {
-        matches!(self.work, Work::Against(_))
+        !matches!(self.work, Work::Alone(_))
+    }
+
+    /// What its runner is given, if it has one.
+    #[cfg(test)]
+    pub fn arguments(&self) -> &'static [&'static str] {
+        match self.work {
+            Work::WithArguments(_, arguments) => arguments,
+            Work::Alone(_) | Work::Against(_) => &[],
+        }
     }
 
     const fn after(self, after: &'static [&'static str]) -> Self {
@@ -137,7 +181,10 @@ impl Suite {
         match (self.work, server) {
             (Work::Alone(work), _) => work(counts),
             (Work::Against(work), Some(server)) => work(server, counts),
-            (Work::Against(_), None) => Ok(Err("it needs a built server".into())),
+            (Work::WithArguments(runner, arguments), Some(server)) => {
+                runner(server, arguments, counts)
+            }
+            (_, None) => Ok(Err("it needs a built server".into())),
         }
     }
 }
@@ -179,11 +226,7 @@ pub const SUITES: [Suite; 30] = [
     // It tests the server, but its oracles are the simulator's, which must be compiled.
     Suite {
         needs: Needs::BuildDirectory,
-        ..Suite::of_server("stress", |server, counts| {
-            needs("go", "Go 1.26 or newer")?;
-            Ok(stress::sample(server, counts))
-        })
-        .after(&["compile tools"])
+        ..Suite::of_server("stress", stress::sample).after(&["compile tools"])
     },
     Suite::of_workspace("code size", |_| Ok(code_size::check())).after(&["compile tools"]),
     Suite::of_workspace("doctests", doctests).after(&["compile tools"]),
@@ -319,32 +362,38 @@ pub fn sdk(report: &mut Report) -> Result<(), Failure> {
     let server = &build_server(Profile::Optimised)?;
     report.run("python", |counts| python(server, counts));
     report.run("go", |counts| go(server, counts));
-    report.run("typescript", |counts| {
-        needs("npm", "Node.js 20 or newer")?;
-        Ok(npm(server, &["ci", "--no-audit", "--no-fund"], counts)
-            .and_then(|()| npm(server, &["test"], counts)))
-    });
-    report.run("java", |counts| {
-        needs("mvn", "Java 17 or newer, with Maven")?;
-        against(
-            server,
-            Command::new("mvn")
-                .args(["-B", "test"])
-                .current_dir("tests/java"),
-            WITHIN,
-            counts,
-        )
-    });
-    // The Rust SDK takes long to compile.
-    report.run("examples", |counts| {
-        against(
-            server,
-            in_venv(&PYTEST).arg("tests/examples"),
-            RUST_WITHIN,
-            counts,
-        )
-    });
+    report.run("typescript", |counts| typescript(server, counts));
+    report.run("java", |counts| java(server, counts));
+    report.run("examples", |counts| all_examples(server, counts));
     Ok(())
+}
+
+pub fn typescript(server: &Path, counts: &mut Counts) -> Outcome {
+    needs("npm", "Node.js 20 or newer")?;
+    Ok(npm(server, &["ci", "--no-audit", "--no-fund"], counts)
+        .and_then(|()| npm(server, &["test"], counts)))
+}
+
+pub fn java(server: &Path, counts: &mut Counts) -> Outcome {
+    needs("mvn", "Java 17 or newer, with Maven")?;
+    against(
+        server,
+        Command::new("mvn")
+            .args(["-B", "test"])
+            .current_dir("tests/java"),
+        WITHIN,
+        counts,
+    )
+}
+
+pub fn all_examples(server: &Path, counts: &mut Counts) -> Outcome {
+    // The Rust SDK takes long to compile.
+    against(
+        server,
+        in_venv(&PYTEST).arg("tests/examples"),
+        RUST_WITHIN,
+        counts,
+    )
 }
 
 /// Runs a suite that finds the server in `MAINSTAY_BIN`.
@@ -369,6 +418,12 @@ fn pytest(server: &Path, words: &[&str], counts: &mut Counts) -> Outcome {
 
 fn run_pytest(server: &Path, command: &mut Command, counts: &mut Counts) -> Outcome {
     let ended = against(server, command, WITHIN, counts);
+    repeat_with_pytest(command, counts);
+    ended
+}
+
+/// Gives each test that has failed in this command of pytest the command that repeats it alone.
+pub fn repeat_with_pytest(command: &Command, counts: &mut Counts) {
     // The reason follows the test's id.
     let id = |test: &str| quoted(test.split(" - ").next().unwrap_or(test));
     counts.repeat_with(|test| {
@@ -378,7 +433,6 @@ fn run_pytest(server: &Path, command: &mut Command, counts: &mut Counts) -> Outc
             id(test)
         )
     });
-    ended
 }
 
 fn conformance(server: &Path, flags: &[&str], scenarios: &[&str], counts: &mut Counts) -> Outcome {
@@ -466,15 +520,21 @@ fn go(server: &Path, counts: &mut Counts) -> Outcome {
     )
 }
 
-/// The programs of the TypeScript suite that show most in a few seconds. What they need is installed if it is not there.
-fn typescript_sample(server: &Path, counts: &mut Counts) -> Outcome {
+/// Installs what the programs of the TypeScript suite need, if it is not there.
+pub fn prepare_typescript(server: &Path, counts: &mut Counts) -> Result<(), Missing> {
     needs("npm", "Node.js 20 or newer")?;
-    if !Path::new("tests/typescript/node_modules/.package-lock.json").exists() {
-        // An unreachable registry is not the server's failure.
-        let installed = npm(server, &["ci", "--no-audit", "--no-fund"], counts);
-        installed
-            .map_err(|failure| Missing(format!("the SDK could not be installed: {failure}")))?;
+    if Path::new("tests/typescript/node_modules/.package-lock.json").exists() {
+        return Ok(());
     }
+
+    // An unreachable registry is not the server's failure.
+    npm(server, &["ci", "--no-audit", "--no-fund"], counts)
+        .map_err(|failure| Missing(format!("the SDK could not be installed: {failure}")))
+}
+
+/// The programs of the TypeScript suite that show most in a few seconds.
+fn typescript_sample(server: &Path, counts: &mut Counts) -> Outcome {
+    prepare_typescript(server, counts)?;
     let ended = npm(server, &["run", "sample"], counts);
     counts.explain_skipped("not in the sample; `cargo xtask test --sdk` runs all");
     Ok(ended)
@@ -508,7 +568,7 @@ pub fn with_apt_lock<T>(install: impl FnOnce() -> T) -> T {
 }
 
 /// Whether a tool can be started; `what` is what to install otherwise.
-fn needs(tool: &str, what: &str) -> Result<(), Missing> {
+pub fn needs(tool: &str, what: &str) -> Result<(), Missing> {
     // `go` knows `version` alone.
     let asked = if tool == "go" { "version" } else { "--version" };
     let found = Command::new(tool)

@@ -92,7 +92,7 @@ pub fn build_release() -> Result<PathBuf, Failure> {
 }
 
 /// With the libraries of the optimised server.
-fn build() -> Result<PathBuf, Failure> {
+pub fn build() -> Result<PathBuf, Failure> {
     run(&mut without_rocksdb(
         &Profile::Optimised.arguments("mainstay-sim"),
     ))?;
