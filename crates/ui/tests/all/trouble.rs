@@ -19,7 +19,9 @@ use mainstay_api::temporal::enums::v1::{
     PendingWorkflowTaskState, VersioningBehavior, WorkerVersioningMode, WorkflowExecutionStatus,
     WorkflowTaskFailedCause,
 };
-use mainstay_api::temporal::failure::v1::{Failure, NexusHandlerFailureInfo, failure::FailureInfo};
+use mainstay_api::temporal::failure::v1::{
+    Failure, NexusHandlerFailureInfo, TimeoutFailureInfo, failure::FailureInfo,
+};
 use mainstay_api::temporal::history::v1::{
     HistoryEvent, WorkflowTaskFailedEventAttributes, history_event::Attributes,
 };
@@ -321,6 +323,48 @@ async fn failing_activities_are_told_once_for_each_type() {
             "{tab}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_timeout_is_not_dated_by_an_earlier_failure() {
+    let mut pending = failing("charge", 3);
+    pending.current_retry_interval = Some(prost_types::Duration {
+        seconds: 9_600,
+        nanos: 0,
+    });
+    let mut fake = Fake::healthy();
+    fake.run.pending_activities = vec![pending];
+    fake.assert_says(&["It last failed 10m ago", "retry interval of 2h 40m"])
+        .await;
+
+    // A timeout leaves the end of the last attempt as it was, and the interval counts from that.
+    let timeout = FailureInfo::TimeoutFailureInfo(TimeoutFailureInfo::default());
+    fake.run.pending_activities[0].last_failure = Some(Failure {
+        failure_info: Some(timeout),
+        ..Default::default()
+    });
+    let page = fake.page(RUN).await;
+    assert!(
+        !page.contains("It last failed") && !page.contains("retry interval"),
+        "{page}"
+    );
+    fake.assert_says(&["has failed 2 times", "Attempt 3 is due in 2h"])
+        .await;
+}
+
+#[tokio::test]
+async fn an_activity_still_fails_when_new_options_have_dropped_its_failure() {
+    let mut fake = Fake::healthy();
+    fake.run.pending_activities = vec![PendingActivityInfo {
+        last_failure: None,
+        ..failing("charge", 9)
+    }];
+    fake.assert_says(&[
+        "The activity charge has failed 8 times in a row.",
+        "Its last failure is no longer known",
+        "Attempt 9 is due in 2h",
+    ])
+    .await;
 }
 
 #[tokio::test]
