@@ -24,6 +24,7 @@ use serde::Deserialize;
 use tonic::metadata::MetadataValue;
 
 use super::trouble::Watch;
+use super::trouble::activities::retry_interval;
 use super::{actions, activities, calls, execution};
 use crate::api::with_timeout;
 use crate::context::RequestContext;
@@ -382,7 +383,7 @@ fn pending_row(activity: &PendingActivityInfo, links: &Markup) -> Markup {
             td.number data-label="Attempt" { @if activity.attempt > 0 { (activity.attempt) (attempt_limit) } }
             td.words data-label="Next attempt" {
                 @if activity.last_started_time.is_none() || activity.next_attempt_schedule_time.is_some() { (time(next_attempt.map(nanos))) }
-                @if let Some(backoff) = format::span_of(activity.current_retry_interval.as_ref()) {
+                @if let Some(backoff) = retry_interval(activity) {
                     br; span.muted { "retry interval " (backoff) }
                 }
             }

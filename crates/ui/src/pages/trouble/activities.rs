@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use mainstay_api::temporal::activity::v1::ActivityExecutionInfo;
 use mainstay_api::temporal::enums::v1::{EventType, PendingActivityState, WorkflowExecutionStatus};
+use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::workflow::v1::PendingActivityInfo;
 use mainstay_api::temporal::workflow::v1::pending_activity_info::pause_info::PausedBy;
 use maud::{Markup, html};
@@ -16,9 +17,10 @@ use crate::format::{nanos, span_of, time, time_of};
 use crate::json::text;
 use crate::pages::activities::links;
 
-/// Whether an attempt has failed and the activity is being retried.
+/// Whether an attempt has failed and the activity is being retried. Like the list of workflows, this goes by the attempt
+/// alone, since an unpause or a change of options drops the last failure.
 pub(super) fn is_failing(activity: &PendingActivityInfo) -> bool {
-    activity.attempt > 1 && activity.last_failure.is_some() && !activity.paused
+    activity.attempt > 1 && !activity.paused
 }
 
 /// The findings of a run's activities, the most often attempted first. `events` are the run's newest, the newest first.
@@ -66,7 +68,11 @@ impl Group<'_> {
         let mut finding = if activity.paused {
             paused(activity)
         } else {
-            failing(activity, first_scheduled(activity, events))
+            failing(
+                activity,
+                first_scheduled(activity, events),
+                last_failed(activity),
+            )
         };
 
         if self.size > 1 {
@@ -104,8 +110,10 @@ pub fn of_standalone(info: &ActivityExecutionInfo) -> Option<Finding> {
         ..PendingActivityInfo::default()
     };
 
+    // Unlike a workflow's activity, it also records the time of a timeout.
+    let failed_at = info.last_attempt_complete_time.as_ref().map(nanos);
     let is_stuck = info.close_time.is_none() && is_failing(&activity);
-    is_stuck.then(|| failing(&activity, info.schedule_time.as_ref().map(nanos)))
+    is_stuck.then(|| failing(&activity, info.schedule_time.as_ref().map(nanos), failed_at))
 }
 
 fn type_name(activity: &PendingActivityInfo) -> &str {
@@ -129,9 +137,34 @@ fn first_scheduled(activity: &PendingActivityInfo, events: &[Event]) -> Option<i
     scheduled.map(|event| event.at)
 }
 
-fn failing(activity: &PendingActivityInfo, first_scheduled: Option<i64>) -> Finding {
+/// When the last attempt of a workflow's activity failed; `None` if that is not known. A timeout does not record its
+/// time, so the description then has that of an earlier failure, or none.
+fn last_failed(activity: &PendingActivityInfo) -> Option<i64> {
+    let failure = activity.last_failure.as_ref()?;
+    if matches!(
+        failure.failure_info,
+        Some(FailureInfo::TimeoutFailureInfo(_))
+    ) {
+        return None;
+    }
+    activity.last_attempt_complete_time.as_ref().map(nanos)
+}
+
+/// The backoff of a workflow's activity; `None` if it is not known. The description counts it from the last recorded
+/// failure, or else from 1970.
+pub fn retry_interval(activity: &PendingActivityInfo) -> Option<String> {
+    last_failed(activity)?;
+    span_of(activity.current_retry_interval.as_ref())
+}
+
+fn failing(
+    activity: &PendingActivityInfo,
+    first_scheduled: Option<i64>,
+    failed_at: Option<i64>,
+) -> Finding {
     let failures = activity.attempt - 1;
     let failure = FailureView::of(&activity.last_failure.clone().unwrap_or_default());
+    let backoff = failed_at.and(span_of(activity.current_retry_interval.as_ref()));
     let advice = if failure.is_timeout() {
         "Check that its worker is alive, and that the activity's timeouts and heartbeats fit its work."
     } else {
@@ -144,19 +177,23 @@ fn failing(activity: &PendingActivityInfo, first_scheduled: Option<i64>) -> Find
         what: html! { "The activity " span.mono { (type_name(activity)) } " has failed " (times_in_a_row(failures)) "." },
         since: html! {
             @if first_scheduled.is_some() { "Its first attempt was scheduled " (time(first_scheduled)) ". " }
-            "It last failed " (time_of(activity.last_attempt_complete_time.as_ref())) "."
+            @if failed_at.is_some() { "It last failed " (time(failed_at)) "." }
+            @if first_scheduled.is_none() && failed_at.is_none() { "Not known." }
         },
         why: html! {
-            (failure.markup_with_type())
+            @if activity.last_failure.is_some() {
+                (failure.markup_with_type())
+            } @else {
+                "Its last failure is no longer known, since it was unpaused or its options were changed. "
+            }
             @if !activity.last_worker_identity.is_empty() { span.muted { "Last worker: " span.mono { (activity.last_worker_identity) } } }
         },
-        next: html! { (next_attempt(activity)) " " (retry_limit(activity)) },
+        next: html! { (next_attempt(activity, backoff.as_deref())) " " (retry_limit(activity)) },
         advice: html! { (advice) },
     }
 }
 
-fn next_attempt(activity: &PendingActivityInfo) -> Markup {
-    let backoff = span_of(activity.current_retry_interval.as_ref());
+fn next_attempt(activity: &PendingActivityInfo, backoff: Option<&str>) -> Markup {
     html! {
         "Attempt " (activity.attempt)
         @if activity.state() != PendingActivityState::Scheduled {
