@@ -233,6 +233,18 @@ mod tests {
     }
 
     #[test]
+    fn a_table_of_too_many_cells_is_not_parsed() {
+        let table = format!(
+            "{}\n{}\n{}",
+            "|a".repeat(400),
+            "|-".repeat(400),
+            "b\n".repeat(400)
+        );
+        let page = html_of(&format!("*one*\n\n{table}"));
+        assert!(page.starts_with("<p><em>one</em></p><p>|a|a"), "{page}");
+    }
+
+    #[test]
     fn a_text_that_expands_too_much_stays_as_it_was_written() {
         let text = format!(
             "{}\n\n[a]: https://shop.example/{}",
