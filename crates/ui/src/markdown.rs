@@ -12,6 +12,8 @@ const OPTIONS: Options = Options::ENABLE_TABLES
 /// A short text can expand to megabytes, by references to a long link or by the missing cells of a wide table. Beyond
 /// this size the text is shown as it was written.
 const HTML_BYTES_MAX: usize = 128 << 10;
+/// The parser fills up the short rows of all tables before it yields anything. So 16 KiB of text could take 60 MiB.
+const TABLE_CELLS_MAX: usize = 1 << 16;
 const LINK_PREFIXES: [&str; 3] = ["https://", "http://", "mailto:"];
 const TABLE_HEAD_END: &str = "</tr></thead>";
 
@@ -43,7 +45,7 @@ fn render(source: &str, layout: Layout) -> Option<Markup> {
     // What ends each of the open elements, the innermost last.
     let mut ends: Vec<String> = Vec::new();
 
-    for event in Parser::new_ext(source, OPTIONS) {
+    for event in Parser::new_ext(source, options_for(source)) {
         match event {
             Event::Start(tag) => {
                 let is_in_table_head = ends.last().is_some_and(|end| end == TABLE_HEAD_END);
@@ -71,6 +73,22 @@ fn render(source: &str, layout: Layout) -> Option<Markup> {
         }
     }
     Some(PreEscaped(output))
+}
+
+/// The parser's options for a text. Tables are off if they could have more than [`TABLE_CELLS_MAX`] cells in all.
+fn options_for(source: &str) -> Options {
+    let mut rows: usize = 0;
+    let mut columns: usize = 0;
+    for line in source.split(['\r', '\n']).filter(|line| !line.is_empty()) {
+        rows += 1;
+        columns = columns.max(line.split('|').count());
+    }
+
+    if rows.saturating_mul(columns) > TABLE_CELLS_MAX {
+        OPTIONS.difference(Options::ENABLE_TABLES)
+    } else {
+        OPTIONS
+    }
 }
 
 /// The HTML before and after the content of an element.
