@@ -359,6 +359,65 @@ fn a_short_rule_does_not_end_the_retries_of_a_callback() {
     world.assert_erased_after(DAY);
 }
 
+/// A Nexus caller sends its start again until it has an answer or the result, and its callback may come later than that.
+#[test]
+fn a_start_whose_callback_was_handed_on_is_known_despite_a_short_rule() {
+    let mut world = World::new(&[("mainstay.retention.type.T", "10s")]);
+    let start = api::StartWorkflowExecutionRequest {
+        request_id: "operation".into(),
+        workflow_run_timeout: duration(5 * SECOND),
+        retry_policy: Some(RetryPolicy {
+            initial_interval: duration(SECOND),
+            maximum_interval: duration(SECOND),
+            backoff_coefficient: 1.0,
+            maximum_attempts: 3,
+            ..RetryPolicy::default()
+        }),
+        ..with_callback(callback::Variant::Nexus(callback::Nexus {
+            url: "https://caller.example".into(),
+            ..Default::default()
+        }))
+    };
+    world.start_with(start.clone());
+    world.advance(3_600 * SECOND);
+    let last = world.0.current("wf").unwrap().run_id;
+
+    assert_eq!(world.start_with(start), last, "the handler runs again");
+
+    // The second attempt took no request, so the rule has deleted it.
+    assert_eq!(world.0.store.runs(&Machine::entity("wf")).len(), 2);
+}
+
+#[test]
+fn a_run_still_knows_its_start_when_the_run_of_its_reset_has_expired() {
+    let mut world = World::new(&[]);
+    let start = api::StartWorkflowExecutionRequest {
+        workflow_id: "wf".into(),
+        request_id: "start".into(),
+        ..Default::default()
+    };
+    world.start_with(start.clone());
+
+    // A reset must name an event after that of the first task.
+    world.apply(Op::SignalWorkflow(api::SignalWorkflowExecutionRequest {
+        signal_name: "s".into(),
+        ..Default::default()
+    }));
+    world.apply(Op::Reset(api::ResetWorkflowExecutionRequest {
+        workflow_task_finish_event_id: 3,
+        request_id: "reset".into(),
+        ..Default::default()
+    }));
+    world.set(&[SHORT]);
+    world.terminate();
+    world.advance(10 * SECOND);
+
+    world.apply(Op::StartWorkflow(log::StartWorkflow {
+        request: Some(start),
+    }));
+    assert_eq!(world.0.current("wf"), None, "the workflow runs again");
+}
+
 #[test]
 fn a_callback_can_go_to_a_handler() {
     let handler = callback::NexusHandler {
