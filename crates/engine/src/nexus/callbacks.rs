@@ -257,6 +257,19 @@ pub(crate) fn of_workflow(tx: &Transaction<'_>, run: &Run) -> Result<Vec<Callbac
     Ok(records)
 }
 
+/// Whether a closed run hands a callback on to another run, and has itself taken the request that brought it.
+pub(crate) fn hands_own_on(tx: &Transaction<'_>, run: &Run) -> Result<bool, Fault> {
+    let is_own = |record: &CallbackRecord| {
+        let was_attached = !record.attached_request_id.is_empty();
+        was_attached || run.details(tx).continued_from_run_id.is_empty()
+    };
+
+    let records = of_workflow(tx, run)?;
+    Ok(records
+        .iter()
+        .any(|record| record.attempts.is_none() && is_own(record)))
+}
+
 /// Schedules those of a run's callbacks that stand by and are due now.
 pub(crate) fn deliver_where(
     tx: &mut Transaction<'_>,

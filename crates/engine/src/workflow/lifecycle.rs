@@ -346,8 +346,14 @@ pub(crate) fn begin_retention(
     from_ns: i64,
 ) -> ApplyResult<()> {
     let namespace = tx.namespace()?;
-    let by_rule = close_rules::retention_ns(&namespace, &run.record)
+    let mut by_rule = close_rules::retention_ns(&namespace, &run.record)
         .filter(|_| tx.has(features::CLOSE_RULES));
+
+    // A Nexus caller repeats its start until it has an answer or the result. Only the run that took it knows the repetition.
+    let is_shortened = by_rule.is_some_and(|period_ns| period_ns < namespace.retention_ns);
+    if is_shortened && callbacks::hands_own_on(tx, run)? {
+        by_rule = None;
+    }
 
     // The timer of such a run may move later, so the run stores what it follows from.
     if by_rule.is_some() || run.record.notice.is_some() || run.record.retention.is_some() {
