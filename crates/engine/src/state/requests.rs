@@ -71,3 +71,25 @@ pub(crate) fn forget(tx: &mut Transaction<'_>, kind: Kind, request_id: &[u8]) {
         tx.delete(row(kind, request_id));
     }
 }
+
+/// Like [`forget`], for a start or a signal that `run` has seen. The run of a reset has also seen those of its base run, and
+/// a retention rule can delete it first. Their rows then stay with the base run.
+pub(crate) fn forget_seen(
+    tx: &mut Transaction<'_>,
+    kind: Kind,
+    request_id: &[u8],
+    run: &Run,
+) -> Result<(), Fault> {
+    let may_expire_before_base = tx.has(features::CLOSE_RULES)
+        && run.record.last_reset_ns != 0
+        && run.record.retention.is_some();
+    let is_of_other_run = may_expire_before_base
+        && tx
+            .get_bytes(&row(kind, request_id))?
+            .is_some_and(|taker| taker[..] != run.id.to_bytes()[..]);
+
+    if !is_of_other_run {
+        forget(tx, kind, request_id);
+    }
+    Ok(())
+}

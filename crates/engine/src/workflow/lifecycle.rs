@@ -850,8 +850,8 @@ pub(crate) fn erase_rows(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()>
         for (id, _) in tx.scan(table, run.id)? {
             // The workflow has rows of its own that lead from these request ids to the run.
             match table {
-                Table::RequestId => requests::forget(tx, Kind::Start, &id),
-                Table::SignalRequest => requests::forget(tx, Kind::Signal, &id),
+                Table::RequestId => requests::forget_seen(tx, Kind::Start, &id, run)?,
+                Table::SignalRequest => requests::forget_seen(tx, Kind::Signal, &id, run)?,
                 _ => {}
             }
             tx.delete(Row {
