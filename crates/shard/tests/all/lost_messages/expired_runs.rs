@@ -11,7 +11,9 @@ use mainstay_api::temporal::workflowservice::v1::ResetWorkflowExecutionRequest;
 use mainstay_shard::{Loss, Reconciliation};
 
 use super::parent_and_child;
-use super::repeated_starts::{CHILDS_SHARD, PARENTS_SHARD, recover};
+use super::repeated_starts::{
+    CHILDS_SHARD, PARENTS_SHARD, recover, schedule_with_distant_workflow,
+};
 use super::world::{SECOND, World, complete, continue_as_new};
 
 const COMPLETED: &str = "mainstay.retention.Completed";
@@ -31,6 +33,15 @@ fn family_with_rule(key: &str, policy: Policy) -> (World, String, String) {
 fn recover_whole(world: &mut World) -> Reconciliation {
     let entries = world.logs[&PARENTS_SHARD].len();
     recover(world, PARENTS_SHARD, entries)
+}
+
+/// Has a workflow continue as new, complete and report that. Then only its first run is left.
+fn continue_and_expire(world: &mut World, workflow_id: &str) {
+    world.work(workflow_id, [continue_as_new()]);
+    world.work(workflow_id, [complete()]);
+    world.deliver();
+    world.wait(10 * SECOND);
+    assert_eq!(world.run(workflow_id), None);
 }
 
 #[test]
@@ -114,6 +125,34 @@ fn a_parent_goes_on_without_a_child_of_which_only_an_earlier_run_is_left() {
         world.count(&parent, EventType::ChildWorkflowExecutionTerminated),
         1
     );
+}
+
+/// The repeated start finds the first run, which cannot tell the parent how the chain has ended.
+#[test]
+fn a_child_whose_start_is_repeated_is_missing_if_its_last_run_has_expired() {
+    let (mut world, _, child) = parent_and_child(Policy::Terminate);
+    world.set_rule(COMPLETED, "10s");
+    let before_answer = world.logs[&PARENTS_SHARD].len();
+    world.deliver();
+    continue_and_expire(&mut world, &child);
+
+    let findings = recover(&mut world, PARENTS_SHARD, before_answer);
+
+    assert_eq!(findings.missing, [child]);
+}
+
+#[test]
+fn an_action_whose_start_is_repeated_is_missing_if_its_last_run_has_expired() {
+    let (mut world, workflows_shard) = schedule_with_distant_workflow();
+    let schedules_shard = if workflows_shard == 1 { 2 } else { 1 };
+    let workflow_id = world.schedule().running[0].workflow_id.clone();
+    world.set_rule(COMPLETED, "10s");
+    continue_and_expire(&mut world, &workflow_id);
+
+    // The first three entries are the namespace, the schedule and its trigger.
+    let findings = recover(&mut world, schedules_shard, 3);
+
+    assert_eq!(findings.missing, [workflow_id]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Each kind of message is lost as release 0.2.0 could lose it: its sender gets "done", and its
 //! receiver never executes it. The search names the loss, and its remedy lets the workflows end.
 
+mod expired_operations;
 mod expired_runs;
 mod healthy;
 mod late_starts;

@@ -23,8 +23,8 @@ const LEVELS: [u32; 2] = [REPEATED_STARTS - 1, REPEATED_STARTS];
 pub(super) const PARENTS_SHARD: u32 = 1;
 pub(super) const CHILDS_SHARD: u32 = 2;
 
-/// Has a shard lose all but its first entries, and reconciles the shards.
-pub(super) fn recover(world: &mut World, group: u32, kept: usize) -> Reconciliation {
+/// Has a shard lose all but its first entries. Returns all groups, of which the metadata group is empty.
+pub(super) fn survivors(world: &mut World, group: u32, kept: usize) -> Vec<RecoveredShard> {
     let log = world.logs.get_mut(&group).expect("the shard has a log");
     log.truncate(kept);
     let shortened = replica(group, log);
@@ -39,7 +39,12 @@ pub(super) fn recover(world: &mut World, group: u32, kept: usize) -> Reconciliat
             end_ns: shard.now().expect("reads"),
         });
     }
+    groups
+}
 
+/// Has a shard lose all but its first entries, and reconciles the shards.
+pub(super) fn recover(world: &mut World, group: u32, kept: usize) -> Reconciliation {
+    let mut groups = survivors(world, group, kept);
     let placement = Placement::of(2, &Default::default());
     reconcile(&mut groups, &placement).expect("reads")
 }
@@ -127,7 +132,7 @@ fn the_first_start_of_an_id_does_not_adopt_the_second_child() {
 
 /// A schedule whose workflow runs in the other shard, and the number of that shard. The workflow's
 /// id is made of the time of the trigger.
-fn schedule_with_distant_workflow() -> (World, u32) {
+pub(super) fn schedule_with_distant_workflow() -> (World, u32) {
     let trigger_after = |seconds: i64| {
         let mut world = World::new();
         world.create_schedule(Overlap::Skip);

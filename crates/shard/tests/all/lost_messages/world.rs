@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mainstay_api::log::change_nexus_endpoint::Change;
 use mainstay_api::log::{self, Command, Entry, Reply, TaskToken, command::Op, reply};
 use mainstay_api::record::{
-    Done, EntityMessage, MessageOutcome, NamespaceRecord, RunRecord, ScheduleRecord, SplitsRecord,
-    entity_message::Body, message_outcome::Outcome,
+    Done, EntityMessage, MessageOutcome, NamespaceRecord, NexusEndpointRecord, RunRecord,
+    ScheduleRecord, SplitsRecord, entity_message::Body, message_outcome::Outcome,
 };
 use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
-use mainstay_api::temporal::common::v1::{Payload, Payloads, WorkflowExecution, WorkflowType};
+use mainstay_api::temporal::common::v1::{
+    Callback, Payload, Payloads, WorkflowExecution, WorkflowType,
+};
 use mainstay_api::temporal::enums::v1::{
     CommandType, EventType, NamespaceState, ParentClosePolicy, ScheduleOverlapPolicy,
     WorkflowExecutionStatus,
@@ -23,7 +26,8 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{RunId, Slot, features};
 use mainstay_engine::{EntityKey, Error, Row, Table};
 use mainstay_shard::{
-    About, LocalReplicas, Loss, LostMessage, Placement, Shard, Undecided, find_lost_messages,
+    About, LocalReplicas, Loss, LostMessage, METADATA_GROUP, Placement, Shard, Undecided,
+    find_lost_messages,
 };
 use mainstay_storage::MemoryState;
 use prost::Message;
@@ -33,7 +37,9 @@ pub const HOUR: i64 = 3_600 * SECOND;
 pub const RETENTION: i64 = 24 * HOUR;
 pub const SCHEDULE: &str = "temporal-sys-scheduler:nightly";
 
-const NAMESPACE: &str = "n";
+/// Both its id and its name.
+pub const NAMESPACE: &str = "n";
+const ENDPOINT: &str = "e";
 const SHARDS: u32 = 2;
 /// The level of the release that lost messages.
 const DAMAGED_LEVEL: u32 = 4;
@@ -202,6 +208,35 @@ impl World {
         }
     }
 
+    /// A metadata group that has the namespace, and a Nexus endpoint that leads into it.
+    pub fn metadata_with_endpoint(&mut self) -> Shard {
+        let namespace = Some(NamespaceRecord {
+            id: NAMESPACE.into(),
+            name: NAMESPACE.into(),
+            revision: 1,
+            ..Default::default()
+        });
+        let endpoint = NexusEndpointRecord {
+            name: ENDPOINT.into(),
+            namespace_id: NAMESPACE.into(),
+            task_queue: "q".into(),
+            ..Default::default()
+        };
+        let creation = log::ChangeNexusEndpoint {
+            id: ENDPOINT.into(),
+            change: Some(Change::Create(endpoint)),
+            ..Default::default()
+        };
+
+        let group = METADATA_GROUP;
+        self.shards.insert(group, replica(group, &[]));
+        self.at_shard(group, Op::PutNamespace(log::PutNamespace { namespace }));
+        self.at_shard(group, Op::ChangeNexusEndpoint(creation));
+
+        self.logs.remove(&group);
+        self.shards.remove(&group).expect("was inserted")
+    }
+
     /// Tells all shards that the namespace is deleted.
     pub fn delete_namespace(&mut self) {
         let namespace = NamespaceRecord {
@@ -289,8 +324,13 @@ impl World {
     }
 
     pub fn start(&mut self, workflow_id: &str) {
+        self.start_with_callbacks(workflow_id, Vec::new());
+    }
+
+    pub fn start_with_callbacks(&mut self, workflow_id: &str, callbacks: Vec<Callback>) {
         let request = api::StartWorkflowExecutionRequest {
             workflow_id: workflow_id.into(),
+            completion_callbacks: callbacks,
             workflow_type: workflow_type(),
             task_queue: queue(),
             request_id: self.request_id(),
@@ -438,6 +478,40 @@ impl World {
         let complete = log::CompleteWorkflowTask {
             token: Some(self.poll(workflow_id)),
             request: Some(request),
+            ..Default::default()
+        };
+        self.at(workflow_id, Op::CompleteWorkflowTask(complete));
+    }
+
+    /// Completes the pending workflow task with the command that schedules a Nexus operation.
+    pub fn schedule_operation(&mut self, workflow_id: &str) {
+        let operation = commands::ScheduleNexusOperationCommandAttributes {
+            endpoint: ENDPOINT.into(),
+            service: "s".into(),
+            operation: "o".into(),
+            ..Default::default()
+        };
+        let request = api::RespondWorkflowTaskCompletedRequest {
+            commands: vec![command(
+                CommandType::ScheduleNexusOperation,
+                Attributes::ScheduleNexusOperationCommandAttributes(operation),
+            )],
+            ..Default::default()
+        };
+        let facts = log::NexusFacts {
+            endpoints: vec![log::CalledEndpoint {
+                name: ENDPOINT.into(),
+                id: ENDPOINT.into(),
+                is_allowed: true,
+            }],
+            invalid_inputs: Vec::new(),
+            operations_max: 1,
+        };
+
+        let complete = log::CompleteWorkflowTask {
+            token: Some(self.poll(workflow_id)),
+            request: Some(request),
+            nexus: Some(facts),
             ..Default::default()
         };
         self.at(workflow_id, Op::CompleteWorkflowTask(complete));
