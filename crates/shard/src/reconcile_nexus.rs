@@ -597,6 +597,12 @@ impl<'a> Cluster<'a> {
             return Ok(standalone_operation(&caller, run)?.is_none());
         }
 
+        // A caller that has expired had closed in the surviving log, and never asks again.
+        let end_ns = recovered(self.shards, caller.group)?.end_ns;
+        if start_of_expired(&caller, run, end_ns)?.is_some() {
+            return Ok(false);
+        }
+
         // The log of a deposed leader may have another event with this id.
         let scheduled = event(&caller, run, operation.scheduled_event_id)?;
         Ok(!matches!(
