@@ -26,6 +26,7 @@ use mainstay_api::temporal::enums::v1::{
 };
 use mainstay_api::temporal::history::v1::history_event::Attributes;
 use mainstay_base::{RunId, Slot, Timestamp, sometimes};
+use mainstay_engine::schedule::request_id_of_action;
 use mainstay_engine::{
     self as engine, Context, EntityKey, Repair, Row, Table, child_row, details_row,
     request_id_of_child, shard_ns,
@@ -236,6 +237,29 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
+    /// Compares a start that is still in the outbox of `home`, which will wait for the workflow's end. If it was executed
+    /// before, its repetition has that end reported again, unless the run that ended the chain is deleted.
+    fn compare_unanswered_start(
+        &mut self,
+        home: &Home<'_>,
+        workflow_id: &str,
+        request_id: &str,
+    ) -> Result<(), StorageError> {
+        let started = self.home(&home.entity.namespace_id, workflow_id)?;
+        if started.group == home.group {
+            return Ok(());
+        }
+
+        let first = started.shard.run_of_start(&started.entity, request_id)?;
+        let last = first.map_or(Ok(None), |first| last_of_chain(&started, first))?;
+        if let Some((last, _)) = last
+            && !started.details(last)?.successor_run_id.is_empty()
+        {
+            self.findings.missing.push(workflow_id.to_owned());
+        }
+        Ok(())
+    }
+
     /// The [`Heirs`] of a parent, from the cache if possible.
     fn heirs_of(&mut self, home: &Home<'_>) -> Result<&Heirs, StorageError> {
         let heirs = match self.heirs.take() {
@@ -262,6 +286,11 @@ impl<'a> Comparison<'a> {
         // A start that is not answered yet is still to be delivered, and needs no repair.
         let is_under_way =
             child.run_id.is_empty() && (is_open || is_in_outbox(home, child.sequence)?);
+        if is_under_way && is_open {
+            let request_id = request_id_of_child(&parent.run_id, initiated_event_id);
+            return self.compare_unanswered_start(home, &child.workflow_id, &request_id);
+        }
+
         // A reset copies children to the new run. Only the last run that has the child may repair it.
         let heirs = self.heirs_of(home)?;
         if is_under_way || heirs.is_handed_on(run, child) {
@@ -418,6 +447,14 @@ impl<'a> Comparison<'a> {
     ) -> Result<(), StorageError> {
         if schedule.close_ns != 0 {
             return Ok(());
+        }
+
+        for action in &schedule.starting {
+            // The report of the end may have overtaken the answer to the start.
+            if action.tracked && action.closed.is_none() {
+                let request_id = request_id_of_action(&schedule.run_id, action.number);
+                self.compare_unanswered_start(home, &action.workflow_id, &request_id)?;
+            }
         }
 
         let mut started_again = Vec::new();

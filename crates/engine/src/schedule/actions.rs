@@ -34,6 +34,12 @@ const MILLI: i64 = 1_000_000;
 /// How far ahead of the clock the times of triggers may get if many come at once.
 const AHEAD_MAX_MILLIS: i64 = 60_000;
 
+/// The request id with which a schedule starts the workflow of the action with this number.
+#[must_use]
+pub fn request_id_of_action(schedule_run_id: &str, number: i64) -> String {
+    format!("{schedule_run_id}-{number}")
+}
+
 impl Schedule {
     /// Works off the buffer of due actions: starts those that the overlap policies allow, and cancels or terminates the
     /// running workflows if the policies say so.
@@ -274,7 +280,7 @@ impl Schedule {
             workflow_run_timeout: workflow.workflow_run_timeout,
             workflow_task_timeout: workflow.workflow_task_timeout,
             identity: self.identity(tx)?,
-            request_id: format!("{}-{}", self.record.run_id, self.record.last_number),
+            request_id: request_id_of_action(&self.record.run_id, self.record.last_number),
             workflow_id_reuse_policy: Reuse::AllowDuplicate as i32,
             retry_policy: workflow.retry_policy,
             memo: workflow.memo,

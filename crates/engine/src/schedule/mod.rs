@@ -21,6 +21,7 @@ mod messages;
 mod overlap;
 mod requests;
 
+pub use actions::request_id_of_action;
 pub use copy::running_number;
 pub use describe::{describe, is_starting, list_entry, matching_times};
 
