@@ -7,7 +7,7 @@
 //! The evidence is the rows of all shards before and after the reconciliation. A workflow that a client tried to delete
 //! may be missing, and either order of two events is accepted where the skew of clocks leaves it open.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_api::record::{
     ChildRecord, EntityMessage, RunningAction, ScheduleRecord, ScheduleStop, StartScheduled,
@@ -54,6 +54,7 @@ pub(crate) fn reconcile_and_check(
     let before = Workflows::read(shards.iter().collect(), table);
     let used_before: Vec<u64> = remains.groups.iter().map(last_used_index).collect();
     let held_before = messages_of_held_namespaces(&shards);
+    let starts_before = starts_in_outboxes(&shards);
 
     let reported = remains.reconcile().expect("memory can be read");
 
@@ -72,7 +73,46 @@ pub(crate) fn reconcile_and_check(
     check.check_sequences(&used_before, &remains.groups);
     check_nothing_is_remembered(&shards, table, &used_before);
     check.check_all_relations();
+    check_starts_are_named(&starts_before, &shards, &reported);
     reported
+}
+
+/// The ids of the children and actions that messages are to start, by the group, source slot and sequence of each message.
+type Starts = BTreeMap<(usize, u32, u64), String>;
+
+/// Reads the starts of all namespaces.
+fn starts_in_outboxes(shards: &[Shard]) -> Starts {
+    let mut starts = Starts::new();
+    for (group, shard) in shards.iter().enumerate() {
+        let read = shard.messages(&mut |message| {
+            if is_start(&message) {
+                let id = (group, message.source_slot, message.sequence);
+                starts.insert(id, message.workflow_id);
+            }
+            true
+        });
+        read.expect("memory can be read");
+    }
+    starts
+}
+
+fn is_start(message: &EntityMessage) -> bool {
+    matches!(
+        message.body,
+        Some(Body::StartChild(_) | Body::StartScheduled(_))
+    )
+}
+
+/// Checks that the operator is told of exactly the workflows that begin again. The report has those of tenants too.
+fn check_starts_are_named(before: &Starts, shards: &[Shard], reported: &Reconciliation) {
+    let after = starts_in_outboxes(shards);
+    let repairs = after.iter().filter(|(id, _)| !before.contains_key(*id));
+    let started = BTreeSet::from_iter(repairs.map(|(_, workflow_id)| workflow_id));
+
+    let named = BTreeSet::from_iter(&reported.started_again);
+    must(started == named, || {
+        format!("{started:?} begin again, and the operator is told of {named:?}")
+    });
 }
 
 /// Returns the highest log index from which a shard has made sequence numbers.
@@ -212,20 +252,13 @@ impl Check<'_> {
         for message in self.repairs() {
             self.check_harmless(message);
 
-            let is_start = matches!(
-                message.body,
-                Some(Body::StartChild(_) | Body::StartScheduled(_))
-            );
-            must(!is_start || started.insert(&message.workflow_id), || {
+            let is_repeated = is_start(message) && !started.insert(&message.workflow_id);
+            must(!is_repeated, || {
                 format!("{} is started again twice", message.workflow_id)
             });
         }
         self.check_request_ids();
 
-        let named = BTreeSet::from_iter(&self.reported.started_again);
-        must(started == named, || {
-            format!("{started:?} begin again, and the operator is told of {named:?}")
-        });
         for workflow_id in &self.reported.missing {
             let is_beyond_repair =
                 self.deleted.contains(workflow_id) || self.is_old_action(workflow_id);
