@@ -3,7 +3,6 @@
 //!
 //! Its shards end at different times: it has been behind in each of them, by some entries or by none.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ use crate::fault::{Fault, Kind};
 use crate::mutants::Mutant;
 use crate::oracle::Remembered;
 use crate::oracle::reconciled::operations::Operations;
-use crate::oracle::reconciled::{self, Surviving, relations};
+use crate::oracle::reconciled::{self, Surviving, expired, relations};
 use crate::shape::Shape;
 use crate::worker::plan::{End, Plan, Step};
 use crate::workload::operation::{Action, Manner, Operation};
@@ -183,12 +182,13 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
     let reconciliation = match shape.mutant {
         Some(Mutant::LeaveShardsApart) => Reconciliation::default(),
         _ => {
-            // The workflows that clients delete have neither parents nor children.
-            let deleted = BTreeSet::new();
+            // The workflows that clients delete have neither parents nor children, so only rules count here.
+            let deleted = expired::workflow_ids();
             let operations = Operations::read(&remains, &table);
             let reported =
                 relations::reconcile_and_check(&surviving, &mut remains, &table, &deleted);
             operations.check_reconciled(&surviving, &remains, &table, &reported.operations);
+            expired::check(&surviving, &remains, &table);
             reported
         }
     };

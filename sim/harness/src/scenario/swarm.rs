@@ -241,6 +241,11 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         &mut Prng::new(u128::from(seed) << 64 | 204),
         span,
     );
+    add_expiring_work(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 205),
+        span,
+    );
     focus::join_swarm(&mut shape, span);
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
@@ -260,13 +265,24 @@ fn add_declarations(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     }
 }
 
-/// Runs with chaos or an engine bug have no tenants.
 fn add_close_rules(shape: &mut Shape, prng: &mut Prng, span: Duration) {
-    let has_tenants = !shape.has_chaos && !has_engine_bug(shape);
-    let has_rules = shape.level >= features::CLOSE_RULES && !postpones_retention(shape);
-    if has_tenants && has_rules && one_in(prng, 4) {
+    if allows_rules(shape) && one_in(prng, 4) {
         shape.tenants.push(Tenant::draw_close_rules(prng, span));
     }
+}
+
+/// Few runs lose their majority, and only those show what a recovery makes of expired work. So most of them get it.
+fn add_expiring_work(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let eighths = if shape.loses_majority { 6 } else { 1 };
+    if allows_rules(shape) && prng.below(8) < eighths {
+        shape.tenants.push(Tenant::draw_expiring_work(prng, span));
+    }
+}
+
+/// Whether a tenant with retention rules can join. Runs with chaos or an engine bug have no tenants.
+fn allows_rules(shape: &Shape) -> bool {
+    let has_tenants = !shape.has_chaos && !has_engine_bug(shape);
+    has_tenants && shape.level >= features::CLOSE_RULES && !postpones_retention(shape)
 }
 
 /// After a large jump of a clock, retention waits for longer than a run lasts.

@@ -157,11 +157,21 @@ pub(crate) fn causes() -> Option<Box<Failure>> {
 }
 
 pub(crate) fn fail(message: &str) -> Command {
-    let failure = Failure {
+    fail_with(Failure {
         message: message.into(),
         cause: causes(),
         ..Failure::default()
-    };
+    })
+}
+
+pub(crate) fn fail_without_cause() -> Command {
+    fail_with(Failure {
+        message: "failed".into(),
+        ..Failure::default()
+    })
+}
+
+fn fail_with(failure: Failure) -> Command {
     let attributes = FailWorkflowExecutionCommandAttributes {
         failure: Some(failure),
     };

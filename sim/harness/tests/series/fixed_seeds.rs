@@ -213,6 +213,14 @@ fn closes_are_told_and_retention_rules_hold() {
     }
 }
 
+/// These seeds choose the tenant with expiring work, on one node and on three.
+#[test]
+fn children_and_actions_run_once_under_a_short_retention() {
+    for seed in sample::of([43, 143]) {
+        passes(Scenario::OneTenant, seed);
+    }
+}
+
 #[test]
 fn leaders_are_found_on_slow_disks() {
     all_pass(Scenario::SlowDisks, 1..=4);

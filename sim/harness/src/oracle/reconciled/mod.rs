@@ -4,8 +4,10 @@
 //! What no survivor had is excused.
 //!
 //! This file checks the rows and the splits. [`relations`] checks what workflows and schedules know of each other, and
-//! [`operations`] what the callers and handlers of Nexus operations do.
+//! [`operations`] what the callers and handlers of Nexus operations do. [`expired`] checks that what a retention rule has
+//! deleted does not begin again.
 
+pub(crate) mod expired;
 pub(crate) mod operations;
 pub(crate) mod relations;
 pub(crate) mod workflows;

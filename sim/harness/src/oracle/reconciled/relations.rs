@@ -36,7 +36,7 @@ const ORDER_IS_CERTAIN_NS: i64 = 301 * SECOND_NS;
 
 /// Reconciles the workflows of `remains`, the replicas recovered after a quorum loss, and checks the repairs that this
 /// makes between parents, children and schedules. Returns the report to the operator. `deleted` names the workflows
-/// that clients tried to delete.
+/// that clients tried to delete, or that a retention rule may have deleted.
 ///
 /// # Panics
 /// If something would wait for ever, or a repair does harm.
@@ -187,7 +187,7 @@ fn check_nothing_is_remembered(shards: &[Shard], table: &Placement, last_used: &
 struct Check<'a> {
     surviving: &'a Surviving,
     table: &'a Placement,
-    /// The workflows that clients tried to delete.
+    /// The workflows that clients tried to delete, or that a retention rule may have deleted.
     deleted: &'a BTreeSet<String>,
     before: Workflows<'a>,
     after: Workflows<'a>,

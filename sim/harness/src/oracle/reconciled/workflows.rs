@@ -1,4 +1,4 @@
-//! The workflows, schedules and messages of the main namespace, as the rows of all shards have them.
+//! The workflows, schedules and messages of one namespace, as the rows of all shards have them.
 
 use std::collections::BTreeMap;
 
@@ -61,9 +61,14 @@ pub(crate) struct Workflows<'a> {
 impl<'a> Workflows<'a> {
     /// Reads the main namespace from the metadata group and the shards, which `groups` has in order.
     pub(crate) fn read(groups: Vec<&'a Shard>, table: &'a Placement) -> Self {
+        Self::read_namespace(NAMESPACE, groups, table)
+    }
+
+    /// The same for any namespace.
+    pub(crate) fn read_namespace(name: &str, groups: Vec<&'a Shard>, table: &'a Placement) -> Self {
         let mut namespace_id = String::new();
         let read = groups[METADATA_GROUP as usize].namespaces(&mut |namespace| {
-            if namespace.name == NAMESPACE {
+            if namespace.name == name {
                 namespace_id = namespace.id;
             }
             true

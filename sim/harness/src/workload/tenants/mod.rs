@@ -14,6 +14,7 @@ mod closing;
 mod declared;
 mod deletion;
 mod exactly_once;
+pub(crate) mod expiring_work;
 mod fan_out;
 mod generated;
 mod hot_queue;
@@ -52,6 +53,7 @@ use crate::conventions::{ACTIVITIES_NAMESPACE, small_limits};
 use crate::fault::outbox_mistakes;
 use crate::models::Model;
 use crate::models::chain::ChainModel;
+use crate::oracle::reconciled::expired;
 use crate::scripts;
 use crate::violation::{Invariant, ensure};
 use activities::Activities;
@@ -147,6 +149,8 @@ pub enum Kind {
     Declared(Declared),
     /// Runs that get notices, and a retention of seconds by their status and type.
     CloseRules,
+    /// Children and scheduled workflows that a rule deletes seconds after their close.
+    ExpiringWork,
     /// Random steps on one kind of entity, each compared with a reference model.
     Model(Model),
     /// A script of the baseline.
@@ -194,6 +198,7 @@ impl Kind {
             Self::Generated(_) => generated::NAMESPACE,
             Self::Declared(_) => declared::NAMESPACE,
             Self::CloseRules => close_rules::NAMESPACE,
+            Self::ExpiringWork => expired::NAMESPACE,
             Self::Model(model) => model.name(),
             Self::Calls(_) => "script",
         }
@@ -251,6 +256,7 @@ impl Tenant {
         kinds.push(Kind::Stream(Stream::draw(prng)));
         kinds.push(Kind::Declared(Declared::IDLE));
         kinds.push(Kind::CloseRules);
+        kinds.push(Kind::ExpiringWork);
 
         kinds.into_iter().map(|kind| Self { at, kind }).collect()
     }
@@ -388,6 +394,14 @@ impl Tenant {
         }
     }
 
+    /// The tenant whose children and scheduled workflows expire. It begins early, so that they do before a quorum loss.
+    pub fn draw_expiring_work(prng: &mut Prng, span: Duration) -> Self {
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64 / 4)),
+            kind: Kind::ExpiringWork,
+        }
+    }
+
     /// Whether it needs an object store for histories.
     #[must_use]
     pub fn has_archival(&self) -> bool {
@@ -438,6 +452,7 @@ impl Tenant {
                 | Kind::Migration(_)
                 | Kind::Archival
                 | Kind::CloseRules
+                | Kind::ExpiringWork
         )
     }
 
@@ -487,7 +502,7 @@ impl Tenant {
             Kind::CloseRules => {
                 deletion::delete_namespace(&Namespace::new(self.kind.name(), addresses), true).await
             }
-            Kind::Model(_) | Kind::Archival | Kind::FanOut(_) => {
+            Kind::Model(_) | Kind::Archival | Kind::FanOut(_) | Kind::ExpiringWork => {
                 deletion::delete_namespace(&Namespace::new(self.kind.name(), addresses), false)
                     .await
             }
@@ -584,6 +599,7 @@ impl Tenant {
             Kind::Stream(it) => it.work(&namespace).await,
             Kind::Teams(it) => it.work(&namespace).await,
             Kind::Declared(it) => it.work(&namespace).await,
+            Kind::ExpiringWork => expiring_work::work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
             Kind::Archival => return archival::work(&namespace).await,
             Kind::CloseRules => return close_rules::work(&namespace).await,

@@ -5,11 +5,9 @@ use std::time::Duration;
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::command::v1::{
     Command, ContinueAsNewWorkflowExecutionCommandAttributes,
-    FailWorkflowExecutionCommandAttributes,
 };
 use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::enums::v1::CommandType;
-use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_sim_runtime::draw;
 
@@ -169,7 +167,7 @@ pub(super) async fn work(namespace: &Namespace) {
 
         let workflow_type = task.workflow_type.unwrap_or_default().name;
         let command = match Ending::of(&run.workflow_id, &workflow_type) {
-            Some(Ending::Fail) => fail(),
+            Some(Ending::Fail) => commands::fail_without_cause(),
             Some(Ending::Continue) => continue_as_new(),
             _ => commands::complete("done"),
         };
@@ -182,19 +180,6 @@ pub(super) async fn work(namespace: &Namespace) {
         // The task may have timed out, or an earlier try has ended it.
         let _late = retry!(namespace, stub.respond_workflow_task_completed, request);
     }
-}
-
-fn fail() -> Command {
-    let attributes = FailWorkflowExecutionCommandAttributes {
-        failure: Some(Failure {
-            message: "failed".into(),
-            ..Failure::default()
-        }),
-    };
-    commands::command(
-        CommandType::FailWorkflowExecution,
-        Attributes::FailWorkflowExecutionCommandAttributes(attributes),
-    )
 }
 
 fn continue_as_new() -> Command {
