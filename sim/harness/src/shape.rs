@@ -199,6 +199,8 @@ pub enum Focus {
     Reconcile,
     /// Parents, children and schedules of which a quorum loss leaves one side only.
     LostRelatives,
+    /// Parents, children and schedules whose runs a retention rule deletes before a quorum loss.
+    ExpiredRelatives,
     /// A primary that is fenced while its standby is promoted.
     Fence,
     /// Nodes whose clocks disagree.

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use mainstay_consensus::applied_index;
-use mainstay_shard::{LocalReplicas, LostMessage, METADATA_GROUP, Shard, find_lost_messages};
+use mainstay_shard::{
+    LocalReplicas, LostMessage, METADATA_GROUP, Placement, Shard, find_lost_messages,
+};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::marks;
 
@@ -25,10 +27,21 @@ pub(crate) fn search(nodes: &[SimNode], first_shards: u32) -> Option<Vec<LostMes
         let node = newest_holder(group, &nodes)?;
         shards.insert(group, Shard::new(group, node.disk.state()));
     }
+    search_shards(&shards, &placement)
+}
 
+/// Searches a cluster of one node. It may be a restored one, whose logs end before those of the cluster that it replaces.
+pub(crate) fn search_single_node(node: &SimNode, first_shards: u32) -> Option<Vec<LostMessage>> {
+    let placement = slots::table(&node.disk, first_shards);
+    let groups = 1..=placement.shards();
+    let shards = groups.map(|group| (group, Shard::new(group, node.disk.state())));
+    search_shards(&BTreeMap::from_iter(shards), &placement)
+}
+
+fn search_shards(shards: &BTreeMap<u32, Shard>, placement: &Placement) -> Option<Vec<LostMessage>> {
     let replicas = LocalReplicas {
-        shards: &shards,
-        placement: &placement,
+        shards,
+        placement,
         are_consistent: true,
     };
     let mut losses = Vec::new();

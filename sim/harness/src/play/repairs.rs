@@ -36,12 +36,13 @@ pub(super) async fn repair_planted_losses(shape: &Shape, world: &World) {
         }
 
         let operator = Client::new(&world.addresses(), 0, "operator");
-        let repairing = world.clients.spawn(repair_all(operator, found));
+        let repairing = world.clients.spawn(repair_all(operator, NAMESPACE, found));
         repairing.await.expect("the operator lives");
     }
 }
 
-async fn repair_all(operator: Client, found: Vec<LostMessage>) {
+/// Carries out the remedy of each finding, all of which are of this namespace.
+pub(super) async fn repair_all(operator: Client, namespace: &'static str, found: Vec<LostMessage>) {
     for lost in found {
         trace::event(format!("repair: {}", lost.text));
         let Some(remedy) = lost.remedy else {
@@ -54,7 +55,7 @@ async fn repair_all(operator: Client, found: Vec<LostMessage>) {
             );
         };
         let request = RepairWorkflowRequest {
-            namespace: NAMESPACE.into(),
+            namespace: namespace.into(),
             workflow_id: remedy.workflow_id,
             repair: Some(remedy.repair),
         };

@@ -100,6 +100,8 @@ pub enum Scenario {
     Reconcile,
     /// Parents, children and schedules of which a quorum loss leaves one side only.
     LostRelatives,
+    /// Parents, children and schedules whose runs a retention rule deletes before a quorum loss.
+    ExpiredRelatives,
     /// A primary that is fenced while its standby is promoted.
     Fence,
     /// Nodes whose clocks disagree.
@@ -154,6 +156,7 @@ impl Shape {
             Scenario::Splits => focus::splits::draw_shape,
             Scenario::Reconcile => focus::reconcile::draw_shape,
             Scenario::LostRelatives => focus::reconcile::draw_lost_relatives,
+            Scenario::ExpiredRelatives => focus::reconcile::draw_expired_relatives,
             Scenario::Fence => focus::fence::draw_shape,
             Scenario::ClockCheck => focus::clock_check::draw_shape,
             Scenario::DueTimes => focus::due_times::draw_shape,

@@ -160,6 +160,7 @@ fn our_own_mechanisms_keep_their_invariants() {
         Scenario::Splits,
         Scenario::Reconcile,
         Scenario::LostRelatives,
+        Scenario::ExpiredRelatives,
         Scenario::Fence,
         Scenario::ClockCheck,
     ] {

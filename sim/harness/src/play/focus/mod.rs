@@ -36,6 +36,7 @@ pub(super) async fn alone(focus: Focus, shape: &Shape) -> Report {
         Focus::Splits => splits::alone(shape).boxed_local(),
         Focus::Reconcile => reconcile::alone(shape).boxed_local(),
         Focus::LostRelatives => reconcile::lost_relatives::alone(shape).boxed_local(),
+        Focus::ExpiredRelatives => reconcile::lost_relatives::expiry::alone(shape).boxed_local(),
         Focus::Fence => fence::alone(shape).boxed_local(),
         Focus::ClockCheck => clock_check::alone(shape).boxed_local(),
         Focus::DueTimes => due_times::alone(shape).boxed_local(),
@@ -61,6 +62,7 @@ pub(super) fn watch_from_boot(shape: &Shape, world: &World) {
             | Focus::Quarantine
             | Focus::Reconcile
             | Focus::LostRelatives
+            | Focus::ExpiredRelatives
             | Focus::Fence
             | Focus::DueTimes
             | Focus::Guards
@@ -87,6 +89,7 @@ pub(super) async fn after_recovery(shape: &Shape, world: &World) {
             | Focus::LowWaterMarks
             | Focus::Reconcile
             | Focus::LostRelatives
+            | Focus::ExpiredRelatives
             | Focus::Fence
             | Focus::DueTimes
             | Focus::Guards => ready(()).boxed_local(),

@@ -1,4 +1,4 @@
-//! Scenarios `reconcile` and `lost-relatives`. Shards that a quorum loss has left at different points.
+//! Scenarios `reconcile`, `lost-relatives` and `expired-relatives`. Shards that a quorum loss has left at different points.
 //!
 //! `swarm` checks the same contract in each run that loses its majority (`scenario::lost_majority`).
 
@@ -104,6 +104,14 @@ pub(in crate::scenario) fn draw_lost_relatives(prng: &mut Prng, seed: u64) -> Sh
         PRODUCTION_VALUE,
     );
     shape
+}
+
+/// The same cluster, for the stories with retention rules.
+pub(in crate::scenario) fn draw_expired_relatives(prng: &mut Prng, seed: u64) -> Shape {
+    Shape {
+        sole_focus: Some(Focus::ExpiredRelatives),
+        ..draw_lost_relatives(prng, seed)
+    }
 }
 
 /// Schedules are at work when a run of `swarm` loses its majority, beside the parents and children that it has anyway.

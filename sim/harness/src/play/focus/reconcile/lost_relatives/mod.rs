@@ -3,9 +3,12 @@
 //! Random work seldom has a reset, a reused id or a missed order just where a log ends. So here short stories build each
 //! of these states (`children`, `schedules`, `migration`). They run side by side, and keep step with the two moments at
 //! which logs end (`stage`). Every loss is checked offline, and one becomes a new cluster (`sequel`).
+//!
+//! The stories with retention rules are a scenario of their own (`expiry`).
 
 mod calls;
 mod children;
+pub(in crate::play::focus) mod expiry;
 mod migration;
 mod schedules;
 mod sequel;

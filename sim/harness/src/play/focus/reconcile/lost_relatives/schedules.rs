@@ -38,21 +38,21 @@ pub(super) fn all(stage: &Stage) -> Vec<Story> {
 }
 
 /// A schedule, and the two actions that it can take.
-struct Paused<'a> {
+pub(super) struct Paused<'a> {
     stage: &'a Stage,
     schedule_id: String,
-    first: Action,
+    pub(super) first: Action,
     second: Action,
 }
 
-struct Action {
+pub(super) struct Action {
     time: Timestamp,
-    workflow_id: String,
+    pub(super) workflow_id: String,
 }
 
 impl<'a> Paused<'a> {
     /// Creates a schedule whose workflows will be in this shard. A story can be the worker of the first one.
-    async fn create(stage: &'a Stage, name: &str, shard: u32) -> Self {
+    pub(super) async fn create(stage: &'a Stage, name: &str, shard: u32) -> Self {
         let schedule_id = stage.id_in(ELDERS, EntityKind::Schedule, &format!("schedule-{name}"));
         let prefix = format!("action-{name}");
         let action_at = |seconds| {
@@ -83,7 +83,7 @@ impl<'a> Paused<'a> {
         }
     }
 
-    async fn take(&self, action: &Action, overlap: Overlap) {
+    pub(super) async fn take(&self, action: &Action, overlap: Overlap) {
         let backfill = BackfillRequest {
             start_time: Some(action.time),
             end_time: Some(action.time),

@@ -29,9 +29,9 @@ use crate::violation::{Invariant, ensure};
 use crate::world::World;
 
 /// By then the messages of the recovery have arrived.
-const DELIVERY_TIME: Duration = Duration::from_secs(2);
+pub(super) const DELIVERY_TIME: Duration = Duration::from_secs(2);
 /// A task that was under way at the loss must time out first.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A child that an open run waits for.
 #[derive(Debug)]
