@@ -10,6 +10,7 @@ import dataclasses
 import logging
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 if __name__ == "__main__":
@@ -20,6 +21,7 @@ import answers
 import keys
 import level_3
 import level_4
+import level_5
 import work
 from recording import ALL, Recording, kill, start
 from temporalio.api.failure.v1 import Failure
@@ -47,19 +49,24 @@ async def record(recording: Recording) -> None:
             await work.leave_closed(client)
             await level_3.leave_closed(client)
             await level_4.leave_migrated(client)
+            await asyncio.to_thread(level_5.leave_closed, nodes[0])
             for node in nodes:
                 await asyncio.to_thread(node.stop)
             await asyncio.to_thread(start, nodes)
             texts = await keys.leave(nodes[0].address)
             await level_4.leave_open(client)
+            await asyncio.to_thread(level_5.leave_open, nodes[0])
             await level_3.leave_open(client)
             await work.leave_open(client)
             told = await answers.read(client) | {"keys": keys.listed(nodes[0].address), "key_texts": texts}
             told["level_3"] = await level_3.read(client)
             told["level_4"] = await level_4.read(client)
+            told["level_5"] = await asyncio.to_thread(level_5.read, nodes[0])
+            # It runs in this thread, so that the kill follows without a delay.
+            level_5.leave_under_way(nodes[0])
         finally:
             kill(nodes)
-        recording.write(data, told)
+        recording.write(data, told | {"killed_ns": time.time_ns()})
     size = sum(file.stat().st_size for file in recording.path.iterdir())
     print(f"{recording.name}: {len(told['runs'])} runs in {size // 1024} KiB")
 
@@ -68,3 +75,5 @@ if __name__ == "__main__":
     logging.disable(logging.CRITICAL)  # activities that fail on purpose
     for form in ["one-node", "three-nodes"]:
         asyncio.run(record(Recording(ALL / sys.argv[1] / form)))
+    print(f"waiting {level_5.AGE_MIN_S} seconds: a younger recording would give up its notice")
+    time.sleep(level_5.AGE_MIN_S)

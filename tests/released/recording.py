@@ -19,7 +19,7 @@ from support import Server, binary
 
 ALL = Path(__file__).parent / "recordings"
 FEATURES = Path(__file__).parents[2] / "crates/base/src/features.rs"
-RELEASES = {1: (0, 1, 0), 2: (0, 1, 1), 3: (0, 1, 2), 4: (0, 2, 0)}
+RELEASES = {1: (0, 1, 0), 2: (0, 1, 1), 3: (0, 1, 2), 4: (0, 2, 0), 5: (0, 3, 0)}
 """The first release of each recorded feature level."""
 
 

@@ -13,6 +13,7 @@ import answers
 import keys
 import level_3
 import level_4
+import level_5
 import pytest
 import work
 from answers import Answers
@@ -62,6 +63,20 @@ async def test_everything_reads_as_before(opened: Opened, kind: str) -> None:
     assert old
     assert not lost, f"{len(lost)} of {len(old)} {kind} differ: {json.dumps(lost, indent=1)[:3000]}"
     assert set(new) == set(old), "something came that was not there"
+
+
+async def test_what_level_5_added_reads_as_before_and_completes(opened: Opened) -> None:
+    """Earlier recordings have none of it. It comes before the other levels, since the pauses between a notice's attempts grow."""
+    if opened.level < 5:
+        client = await opened.connect()
+        namespaces = (await client.workflow_service.list_namespaces(ListNamespacesRequest())).namespaces
+        assert level_5.NAMESPACE not in [namespace.namespace_info.name for namespace in namespaces]
+        return
+
+    node, told = opened.nodes[0], opened.told["level_5"]
+    assert all(told.values()) and all(told["retention"].values())
+    assert not answers.all_losses(told, await asyncio.to_thread(level_5.read, node))
+    await asyncio.to_thread(level_5.finish, node, opened.told["killed_ns"])
 
 
 async def test_what_level_3_added_reads_as_before_and_completes(opened: Opened) -> None:
