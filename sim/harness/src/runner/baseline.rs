@@ -12,7 +12,7 @@ use mainstay_base::sync::lock;
 use super::batch::Code;
 use super::report::Line;
 use super::subprocess::Player;
-use crate::play::play;
+use crate::play::{Kept, play_with};
 use crate::say;
 use crate::scenario::baseline::{self, Case};
 
@@ -33,6 +33,9 @@ pub struct Options {
     /// Show the trace of each case, with its lines, their answers and the log messages.
     #[arg(long, conflicts_with = "list")]
     show: bool,
+    /// Write the log of each group to this directory, as the tests of `mainstay-shard` replay them.
+    #[arg(long, value_name = "DIRECTORY", conflicts_with = "list")]
+    logs: Option<PathBuf>,
     /// The seed. Each case must pass with any seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -48,7 +51,7 @@ pub struct Options {
     directory: PathBuf,
 }
 
-/// Why no case is played.
+/// Why the cases are not played.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{}: {}; the baseline is in a checkout, or where --in says", .0.display(), .1)]
@@ -61,10 +64,12 @@ pub enum Error {
         "there is nothing to record any more: a script states what it expects, after `=>`; edit the script and leave out --record"
     )]
     NothingToRecord,
+    #[error("{} cannot be written: {}", .0.display(), .1)]
+    Write(PathBuf, std::io::Error),
 }
 
 /// # Errors
-/// If the scripts cannot be read, or a case is unknown.
+/// If the scripts cannot be read, a case is unknown, or a log cannot be written.
 pub fn run(options: &Options) -> Result<Code, Error> {
     if options.record {
         return Err(Error::NothingToRecord);
@@ -83,7 +88,10 @@ pub fn run(options: &Options) -> Result<Code, Error> {
         return Ok(Code::Clean);
     }
 
-    let failed = play_all(&chosen, options);
+    let failed = match &options.logs {
+        Some(directory) => play_for_logs(&chosen, options, directory)?,
+        None => play_all(&chosen, options),
+    };
     say!("baseline: {} cases, {failed} failed", chosen.len());
 
     Ok(if failed == 0 {
@@ -170,9 +178,31 @@ fn play_all(cases: &[&Case], options: &Options) -> usize {
     failed.into_inner()
 }
 
+/// Plays one case after the other, and writes its logs as `CASE-GROUP.log`. Returns how many cases have failed.
+fn play_for_logs(cases: &[&Case], options: &Options, directory: &Path) -> Result<usize, Error> {
+    fs::create_dir_all(directory).map_err(|error| Error::Write(directory.to_owned(), error))?;
+
+    let mut failed = 0;
+    for case in cases {
+        let line = play_in_process(case, options);
+        print_verdict(case, &line);
+        failed += usize::from(line.failure.is_some());
+
+        for (group, log) in &line.report.logs {
+            let file = directory.join(format!("{}-{group}.log", case.name));
+            fs::write(&file, log).map_err(|error| Error::Write(file.clone(), error))?;
+        }
+    }
+    Ok(failed)
+}
+
 fn play_in_process(case: &Case, options: &Options) -> Line {
     let began = Instant::now();
-    let outcome = play(&case.shape_with_seed(options.seed), options.show);
+    let kept = Kept {
+        messages: false,
+        logs: options.logs.is_some(),
+    };
+    let outcome = play_with(&case.shape_with_seed(options.seed), options.show, kept);
 
     // The search for a mutant reads this line, to see whether the mutant has changed the run.
     say!("trace {:032x}", outcome.trace.hash);

@@ -73,6 +73,20 @@ fn baseline_judges_a_script_by_its_expectations() {
 }
 
 #[test]
+fn baseline_writes_the_logs_of_a_case() {
+    let folder = directory("logs");
+    let case = "script-close-notices-single";
+    let logs = folder.to_str().expect("text");
+
+    let ran = sim(&["baseline", case, "--in", "baseline", "--logs", logs]);
+    let log = std::fs::read(folder.join(format!("{case}-1.log")));
+    std::fs::remove_dir_all(&folder).expect("removed");
+
+    assert_eq!(code(&ran), 0, "{}", said(&ran));
+    assert!(log.is_ok_and(|log| !log.is_empty()));
+}
+
+#[test]
 fn baseline_says_that_there_is_nothing_to_record() {
     let ran = sim(&["baseline", "--record"]);
 
