@@ -1,12 +1,13 @@
-//! A log of the metadata group with what operators seldom do: settings of access control in which every field is set.
+//! A log of the metadata group with what operators seldom do: settings of access control in which every field is set, and an archive
+//! with a lease.
 
 use std::path::Path;
 
 use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, PutAccess, RaiseLevel, command::Op, put_access::Row};
 use mainstay_api::record::{
-    AccessRecord, EndedGrant, EndedSessions, KeyRecord, KeySecret, LoginLink, NodeKey,
-    SessionSecret,
+    AccessRecord, ArchiveRecord, EndedGrant, EndedSessions, KeyRecord, KeySecret, LoginLink,
+    NodeKey, SessionSecret,
 };
 use mainstay_base::features;
 use prost::Message;
@@ -88,6 +89,11 @@ pub fn write(logs: &Path) {
             revision: 1,
             ..AccessRecord::default()
         })),
+        Op::PutArchive(ArchiveRecord {
+            address: "s3://backups/prod".into(),
+            lease_s: 60,
+            ..ArchiveRecord::default()
+        }),
     ];
     let entry = |(index, op): (u64, Op)| {
         let command = Some(Command {

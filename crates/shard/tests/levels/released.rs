@@ -5,7 +5,7 @@
 //!
 //! Logs of the first release are what servers recorded, shortened: any part of a log is a log. `crafted` and `walk` have what clients seldom
 //! do, and were composed of the rows that the release itself made of the entries before. Logs of a later feature level are those of
-//! simulated clusters (`sim replay SEED --logs DIRECTORY`), and `crafted` ones, which are written here or were composed once.
+//! simulated clusters (`sim baseline` or `sim replay` with `--logs`), and `crafted` ones, which are written here or were composed once.
 //!
 //! A level above [`RELEASED`] may still change: `MAINSTAY_RECORD=1 cargo test -p mainstay-shard --test levels` rewrites its digests.
 
@@ -21,7 +21,7 @@ use mainstay_storage::MemoryState;
 use prost::Message;
 
 use crate::fields::{self, ENTRY, Fields, Noting};
-use crate::{crafted, deployments, listed, recorded};
+use crate::{crafted, deployments, listed, messages, recorded, splits};
 
 /// The highest feature level that a release has. The digests and stored fields of all levels up to it are frozen.
 pub const RELEASED: u32 = 4;
@@ -183,6 +183,8 @@ fn logs_of_releases_give_the_same_rows() {
         if is_open && std::env::var_os("MAINSTAY_RECORD").is_some() {
             crafted::write(&logs);
             deployments::write(&logs);
+            messages::write(&logs);
+            splits::write(&logs);
             record(&logs);
         }
         for (name, then) in blocks(&logs) {
@@ -200,7 +202,7 @@ fn logs_of_releases_give_the_same_rows() {
 }
 
 /// What no entry of the field's level writes, and why.
-const NEVER: [(&str, &str); 15] = [
+const NEVER: [(&str, &str); 16] = [
     (
         "mainstay.record.v1.RestoredRecord.archive",
         "a restore writes this row, and entries only change it",
@@ -221,6 +223,10 @@ const NEVER: [(&str, &str); 15] = [
     (
         "mainstay.record.v1.RunDetails.is_orphan",
         "the recovery from a lost majority sets it, without an entry",
+    ),
+    (
+        "mainstay.record.v1.NexusCancellation.is_repeated",
+        "the same",
     ),
     (
         "mainstay.record.v1.TaskVersioning.target",
@@ -245,14 +251,16 @@ const NEVER: [(&str, &str); 15] = [
     ),
 ];
 
-/// The recorded logs show something only of what occurs in them. An unreleased level may still get fields.
+/// The recorded logs show something only of what occurs in them. An unreleased level needs none until its release is prepared.
 #[test]
 fn recorded_logs_have_every_field_of_their_level() {
     for level in features::FIRST..=features::NEWEST {
         let found = fields_of_logs(level);
         let missing = missing_fields(level, &found);
+
+        let is_yet_to_record = level > RELEASED && found.is_empty();
         assert!(
-            missing.is_empty() || level > RELEASED,
+            missing.is_empty() || is_yet_to_record,
             "{} fields of level {level} do not occur: {}",
             missing.len(),
             missing.join(", ")
