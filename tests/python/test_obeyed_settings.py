@@ -126,8 +126,13 @@ def test_limits_of_user_metadata(config: Configurable, w: Wire, key: str, field:
 
 def test_size_at_which_continue_as_new_is_suggested(config: Configurable, w: Wire) -> None:
     def is_suggested(size: int) -> bool:
-        w.start(fresh(), input=["x" * size])
-        return w.poll_workflow().history.events[-1].workflow_task_started_event_attributes.suggest_continue_as_new
+        run = w.start(fresh(), input=["x" * size], workflow_task_timeout=120)
+        task = w.poll_workflow()
+        assert task.workflow_execution.run_id == run.run_id
+
+        # An open task would time out on a slow machine, and the next poll would get it again.
+        w.terminate(run)
+        return task.history.events[-1].workflow_task_started_event_attributes.suggest_continue_as_new
 
     assert not is_suggested(6_000)
     config.set({"limit.historySize.suggestContinueAsNew": 5_000}, DEFAULT)

@@ -175,6 +175,8 @@ def test_a_node_with_an_expired_lease_becomes_ready_and_creates_its_namespace_la
             OperatorServiceStub(channel).DeleteNamespace(DeleteNamespaceRequest(namespace="default"), timeout=30)
         done(mainstay("backup", "start", archive, "--lease", f"{LEASE_S}s", "--address", restarted.address))
 
+        # An upload of the first full copy that is in flight would land in the empty directory.
+        archived_now(restarted.address)
         with unmounted(archive):
             time.sleep(LEASE_S + 1)
             with pytest.raises(grpc.RpcError, match=EXPIRED):
