@@ -81,10 +81,13 @@ async fn demand_split(cluster: &CalmCluster<'_>, shard: u32, settings: Autoscali
     .await;
 }
 
-/// A split helps only if both halves of a shard have a part of its load.
+/// Slots that stay at a split, and slots that move: it helps only if both have a part of the load.
+///
+/// The server rounds the boundary up, so the slots just above the middle may stay too. They are left out.
 fn halves(slots: Range<u32>) -> [Range<u32>; 2] {
     let middle = slots.start.midpoint(slots.end);
-    [slots.start..middle, middle..slots.end]
+    let last_quarter = middle.midpoint(slots.end);
+    [slots.start..middle, last_quarter..slots.end]
 }
 
 /// Stores more than so many bytes in a shard.
