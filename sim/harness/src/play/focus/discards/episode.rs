@@ -72,6 +72,13 @@ impl Episode<'_> {
         trace::event("the bug begins");
         let elections_before = elections();
         let earlier_divergences = replicas::alarms(self.world, AlarmKind::Divergence);
+
+        // The victim's timer may have fired already. A replica that is behind then fails in an entry that the others have
+        // applied without the bug, and rightly diverges.
+        let applied = replicas::applied(self.world, self.group);
+        let is_any_behind = applied.iter().min() != applied.iter().max();
+        let may_fail_earlier = self.plan.has_background_work && is_any_behind;
+
         for node in &self.plan.failing {
             self.world.failpoints[*node].set(Some(workflow_id(VICTIM)));
         }
@@ -105,7 +112,8 @@ impl Episode<'_> {
 
             let divergences =
                 &replicas::alarms(self.world, AlarmKind::Divergence) - &earlier_divergences;
-            ensure(divergences.is_empty(), Invariant::VerdictsAgree, || {
+            let is_sound = divergences.is_empty() || may_fail_earlier;
+            ensure(is_sound, Invariant::VerdictsAgree, || {
                 format!("all engines fail alike, and yet: {divergences:?}")
             });
             return self.end_victim().await;

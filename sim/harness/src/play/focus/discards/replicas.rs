@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mainstay_api::admin::alarm::Kind;
 use mainstay_api::record::ShardReplicas;
-use mainstay_consensus::offline;
+use mainstay_consensus::{applied_index, offline};
 use mainstay_node::EvidenceStore;
 use mainstay_shard::{METADATA_GROUP, Shard, replicas_of};
 use mainstay_sim_node::SimNode;
@@ -13,6 +13,18 @@ use mainstay_storage::StorageError;
 
 use crate::oracle::{contracts, replicas_agree};
 use crate::world::World;
+
+/// The last entry that each running replica of a shard has applied.
+pub(super) fn applied(world: &World, group: u32) -> Vec<Option<u64>> {
+    let applied_by = |node: &SimNode| {
+        let position = Shard::new(group, node.disk.state()).applied().ok()??;
+        applied_index(position).ok()?
+    };
+
+    let nodes = world.running_machines();
+    let holders = replicas_agree::holders(group, &nodes);
+    holders.into_iter().map(applied_by).collect()
+}
 
 /// Returns the first finding among the replicas of all shards on the running nodes.
 pub(super) fn find(
