@@ -87,7 +87,7 @@ impl Committed {
 }
 
 /// Returns the index of the last entry of a group that these rows include.
-fn applied(rows: Arc<dyn StateStore>, group: u32) -> Option<u64> {
+pub(crate) fn applied(rows: Arc<dyn StateStore>, group: u32) -> Option<u64> {
     applied_index(Shard::new(group, rows).applied().ok()??).ok()?
 }
 

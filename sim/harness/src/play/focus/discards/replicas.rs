@@ -4,22 +4,19 @@ use std::collections::BTreeSet;
 
 use mainstay_api::admin::alarm::Kind;
 use mainstay_api::record::ShardReplicas;
-use mainstay_consensus::{applied_index, offline};
+use mainstay_consensus::offline;
 use mainstay_node::EvidenceStore;
 use mainstay_shard::{METADATA_GROUP, Shard, replicas_of};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::Disk;
 use mainstay_storage::StorageError;
 
-use crate::oracle::{contracts, replicas_agree};
+use crate::oracle::{contracts, replicas_agree, restore_points};
 use crate::world::World;
 
 /// The last entry that each running replica of a shard has applied.
 pub(super) fn applied(world: &World, group: u32) -> Vec<Option<u64>> {
-    let applied_by = |node: &SimNode| {
-        let position = Shard::new(group, node.disk.state()).applied().ok()??;
-        applied_index(position).ok()?
-    };
+    let applied_by = |node: &SimNode| restore_points::applied(node.disk.state(), group);
 
     let nodes = world.running_machines();
     let holders = replicas_agree::holders(group, &nodes);
