@@ -1,6 +1,6 @@
 module mainstay/benches/compare
 
-go 1.26.0
+go 1.27.0
 
 require go.temporal.io/sdk v1.51.0
 

@@ -1,6 +1,6 @@
 module mainstay/examples
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/nexus-rpc/sdk-go v0.7.0

@@ -1,6 +1,6 @@
 module mainstay/tests/webserver
 
-go 1.26.5
+go 1.27.0
 
 require github.com/temporalio/ui-server/v2 v2.54.1
 
