@@ -17,13 +17,23 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The rolling upgrade builds the last release from its commit.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/rust
-      - uses: actions/cache@v4
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/mainstay/rocksdb

@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - name: The tag names the version, and the changelog has it
@@ -35,24 +35,31 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    # Debian 12 with rustup and git. A program that is linked on the runner itself needs a newer glibc than the packages may.
-    container: rust:bookworm
+    # Debian 12 with Python and git. A program that is linked on the runner itself needs a newer glibc than the packages may,
+    # and so does the Python of setup-python.
+    container: python:3.15-bookworm
+    env:
+      CARGO_HOME: /usr/local/cargo
+      RUSTUP_HOME: /usr/local/rustup
     timeout-minutes: 240
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       # The checkout belongs to the runner's user, and the packages take their date from its commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # Debian's own Python, since that of setup-python is built for the runner's glibc.
-      - run: apt-get update && apt-get install -y g++ libclang-dev python3-venv
-      - uses: actions/setup-go@v5
+      - run: apt-get update && apt-get install -y g++ libclang-dev
+      - name: Install rustup
+        run: |
+          curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --no-modify-path --default-toolchain none
+          echo "$CARGO_HOME/bin" >>"$GITHUB_PATH"
+      - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: ./.github/actions/rust
       - run: cargo xtask dist --output dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.runner }}
           path: dist
@@ -64,15 +71,15 @@ jobs:
     env:
       MACOSX_DEPLOYMENT_TARGET: "13.0"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - uses: ./.github/actions/rust
       - run: cargo xtask dist --output dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: macos-15
           path: dist
@@ -87,19 +94,19 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           name: ${{ matrix.runner }}
           path: dist
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
-      - uses: actions/setup-node@v4
+          python-version: "3.15"
+      - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
       - run: tests/venv python tests/platforms/smoke.py dist
       - if: runner.os == 'Linux'
         name: The programs load with the oldest glibc that the packages are for
@@ -135,10 +142,10 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           path: built
       - run: packages/collect.sh files built/*

@@ -1,6 +1,6 @@
 """Makes everything that people install out of one built server: `cargo xtask dist`.
 
-It needs Python 3.10 or newer and nothing from a registry, but `objdump`, `strip`, `dpkg-deb` and `apt-get`: packages for Linux are made on
+It needs Python 3.15 or newer and nothing from a registry, but `objdump`, `strip`, `dpkg-deb` and `apt-get`: packages for Linux are made on
 Debian or Ubuntu, and those for macOS there. The same binary gives the same bytes, whoever packs it.
 """
 

@@ -82,7 +82,7 @@ class Binary:
     needs: Needs
 
     @classmethod
-    def read(cls, path: Path, name: str = NAME) -> "Binary":
+    def read(cls, path: Path, name: str = NAME) -> Binary:
         machine, needs = read_target(path)
         if bool(needs.macos) != (platform.system() == "Darwin"):
             raise Trouble(f"{path} must be packed on {'macOS' if needs.macos else 'Linux'}, since packing runs it")

@@ -58,7 +58,7 @@ class Dependencies:
     parts: dict[str, Part]
 
     @classmethod
-    def read(cls, top: Path, target: str) -> "Dependencies":
+    def read(cls, top: Path, target: str) -> Dependencies:
         asked = ["--locked", "--features", PROTO_FEATURE, "--filter-platform", target, "--format-version", "1"]
         answer = json.loads(run("cargo", "metadata", *asked, cwd=top))
         packages = {package["id"]: package for package in answer["packages"]}

@@ -5,7 +5,7 @@ import hashlib
 import json
 import re
 from collections.abc import Iterable
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -43,7 +43,7 @@ def write(release: Release, name: str, suffix: str, layers: Layers, defaults: di
     config = encode({
         "architecture": release.machine.image,
         "os": "linux",
-        "created": datetime.fromtimestamp(release.time, timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ"),
+        "created": datetime.fromtimestamp(release.time, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
         "config": defaults,
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{name_of(data)}" for data in tars]},
         "history": [{"created_by": origin} for origin in layers],

@@ -5,6 +5,7 @@ import json
 import random
 import re
 import sys
+import tomllib
 import uuid
 from pathlib import Path
 
@@ -14,11 +15,6 @@ from conformance.lockstep import Channel
 from conformance.pace import Pace
 from conformance.runner import run_one
 from conformance.wire import Wire
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
 
 HERE = Path(__file__).resolve().parent
 RULES = tomllib.loads((HERE / "areas.toml").read_text())

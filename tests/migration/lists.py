@@ -6,7 +6,7 @@ condition on the status as asking for closed ones.
 
 import time
 from collections.abc import Callable, Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from google.protobuf.message import Message
 from grpc_relay import WORKFLOW_SERVICE, Call, Forward, Relay, Rule
@@ -29,7 +29,7 @@ def late_lists(relay: Relay, lag_s: float) -> Rule:
         shown_until = time.time() - lag_s
         rows = true_rows(query)
         if RUNNING in query:
-            since = datetime.fromtimestamp(shown_until, timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+            since = datetime.fromtimestamp(shown_until, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
             just_closed = true_rows(query.replace(RUNNING, f"(CloseTime > '{since}' AND ExecutionStatus != 'Running')"))
             rows = list({row.execution.run_id: row for row in [*rows, *just_closed]}.values())
 

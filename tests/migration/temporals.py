@@ -42,7 +42,7 @@ Store = Literal["memory", "sqlite", "postgres"]
 
 @contextmanager
 def self_built(version: str, folder: Path, *, store: Store = "memory", settings: Mapping[str, object] | None = None,
-               can_import: bool = False) -> Iterator["Temporal"]:
+               can_import: bool = False) -> Iterator[Temporal]:
     """`version` may lack its patch number. `can_import` is `clusterMetadata.enableGlobalNamespace`. The server has no namespace yet."""
     build = _find_build(version)
     home = Path(tempfile.mkdtemp(prefix=f"temporal-{build.name}-", dir=folder))
@@ -100,7 +100,7 @@ class Temporal(Server):
         self._command = [str(build / "temporal-server"), "--root", str(home), "--config", ".", "--env", "test", "--allow-no-auth", "start",
                          *(f"--service={name}" for name in SERVICES)]
 
-    def start(self, within_s: float = START_TIMEOUT_S) -> "Temporal":
+    def start(self, within_s: float = START_TIMEOUT_S) -> Temporal:
         # JSON is YAML.
         dynamic = {key: [{"value": value}] for key, value in (QUIET_SETTINGS | self.settings).items()}
         (self._home / "dynamic.yaml").write_text(json.dumps(dynamic, indent=1))

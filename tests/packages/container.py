@@ -31,7 +31,7 @@ class Image:
     """How a container is started if nobody says more."""
 
     @classmethod
-    def unpack(cls, file: Path, folder: Path) -> "Image":
+    def unpack(cls, file: Path, folder: Path) -> Image:
         archive, top = folder / "image", folder / "top"
         with tarfile.open(file) as packed:
             packed.extractall(archive, filter="data")
@@ -61,7 +61,7 @@ class Container:
         subprocess.run(["cp", "--archive", "--link", image.top, self._top], check=True)
         (self._top / "etc/hosts").write_text("127.0.0.1 localhost temporal\n")
 
-    def __enter__(self) -> "Container":
+    def __enter__(self) -> Container:
         (self._top / "proc").mkdir()
         (self._top / "dev").mkdir()
         (self._top / "dev/null").touch()

@@ -29,7 +29,7 @@ class ControlPlane:
         self.variables = {"PATH": f"{programs}:{os.environ['PATH']}", "HOME": str(folder), "KUBECONFIG": str(folder / "kubeconfig")}
 
     @contextmanager
-    def running(self) -> Iterator["ControlPlane"]:
+    def running(self) -> Iterator[ControlPlane]:
         folder, token, port = self.folder, secrets.token_hex(), free_port()
         store, peers = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}"
         (folder / "tokens").write_text(f"{token},admin,admin,system:masters\n")

@@ -39,7 +39,7 @@ class Root:
         self.path = folder / "all"
         self._clean, self._folder = clean, folder
 
-    def __enter__(self) -> "Root":
+    def __enter__(self) -> Root:
         for name in ("all", "written", "work"):
             (self._folder / name).mkdir(parents=True)
         layers = f"lowerdir={self._clean},upperdir={self._folder / 'written'},workdir={self._folder / 'work'}"
@@ -59,7 +59,7 @@ class Machine:
         self._process: subprocess.Popen[bytes] | None = None
         self._first = 0
 
-    def __enter__(self) -> "Machine":
+    def __enter__(self) -> Machine:
         try:
             self.boot()
         except BaseException:

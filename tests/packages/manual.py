@@ -53,7 +53,7 @@ class Terminal:
         until(lambda: self.machine.run("journalctl", "--no-pager", f"--unit={unit}"), lambda seen: text in seen,
               what=f"{unit} prints {text}", within_s=WITHIN_S)
 
-    def send(self, folder: str, to: "Terminal", path: str) -> None:
+    def send(self, folder: str, to: Terminal, path: str) -> None:
         """Copies a folder of the home directory to another machine."""
         target = to.machine.root.path / os.path.relpath(path, "/")
         shutil.copytree(self.machine.root.path / "root" / folder, target)

@@ -21,7 +21,7 @@ class Network:
         """The namespace of a machine's network."""
         return f"mainstay-{os.getpid()}-{name}"
 
-    def __enter__(self) -> "Network":
+    def __enter__(self) -> Network:
         hub = self._make("hub")
         ip("-n", hub, "link", "add", "bridge", "type", "bridge")
         ip("-n", hub, "link", "set", "bridge", "up")

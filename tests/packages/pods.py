@@ -64,7 +64,7 @@ def issued(objects: dict[str, Object]) -> Secrets:
 
 
 def _issue(spec: Object, authority: dict[str, bytes] | None) -> dict[str, bytes]:
-    pem, now = serialization.Encoding.PEM, datetime.datetime.now(datetime.timezone.utc)
+    pem, now = serialization.Encoding.PEM, datetime.datetime.now(datetime.UTC)
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, spec["commonName"])])
     issuer = x509.load_pem_x509_certificate(authority["tls.crt"]).subject if authority else subject

@@ -82,7 +82,7 @@ def test_the_wheel_outside_the_environment_of_the_interpreter(tmp_path: Path, th
 
 def test_the_npm_package_in_a_fresh_folder(tmp_path: Path, the: Callable[[str], Path]) -> None:
     if not shutil.which("npm"):
-        pytest.skip("there is no npm here; install Node.js 20 or newer")
+        pytest.skip("there is no npm here; install Node.js 26 or newer")
     install = ["npm", "install", "--offline", "--no-audit", "--no-fund", "--prefix", tmp_path, the("mainstay-server-*.tgz")]
     subprocess.run(install, check=True, stdout=subprocess.DEVNULL)
     told = subprocess.run(["node", "-p", "require('mainstay-server').path"], cwd=tmp_path, capture_output=True, text=True, check=True).stdout.strip()

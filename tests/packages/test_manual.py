@@ -6,7 +6,7 @@ Each test ends by checking that no block of its page is left, so a new block fai
 import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -131,7 +131,7 @@ def archive(terminal: Terminal, start: str) -> dict[str, str]:
     """Starts archiving and waits until it can be restored. Returns what replaces the page's examples."""
     terminal.type(start)
     terminal.repeat("rm -rf /root/probe; " + re.sub(r"backup start (\S+) --keep \S+", r"backup restore \1 --data-dir /root/probe", start))
-    return {"2026-12-18T11:59": datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.%f")}
+    return {"2026-12-18T11:59": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")}
 
 
 @in_turn(1, one_in=4)

@@ -17,7 +17,7 @@ from support.pages import Page
 VERSION = "0.3.0-rc.1"
 Shell = Callable[[str], None]
 
-pytestmark = pytest.mark.skipif(not shutil.which("npm"), reason="there is no npm here; install Node.js 20 or newer")
+pytestmark = pytest.mark.skipif(not shutil.which("npm"), reason="there is no npm here; install Node.js 26 or newer")
 
 
 @pytest.fixture

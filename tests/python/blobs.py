@@ -8,7 +8,7 @@ from buckets import MODIFIED, Answers, Bucket
 
 
 class AnswersOfAzure(Answers):
-    bucket: "Blobs"
+    bucket: Blobs
     cold = 409, "BlobArchived"
 
     def refusal(self) -> tuple[int, str] | None:

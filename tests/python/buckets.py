@@ -18,7 +18,7 @@ class Bucket:
 
     place: ClassVar[str]
     """Where its archive is."""
-    answers: ClassVar[type["Answers"]]
+    answers: ClassVar[type[Answers]]
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self.objects: dict[str, bytes] = {}
@@ -41,7 +41,7 @@ class Bucket:
         self.address = f"{'https' if tls else 'http'}://127.0.0.1:{self.server.server_port}"
         self.thread = threading.Thread(target=self.server.serve_forever)
 
-    def __enter__(self) -> "Bucket":
+    def __enter__(self) -> Bucket:
         self.thread.start()
         return self
 

@@ -29,7 +29,7 @@ class Receiver(ThreadingHTTPServer):
         self.secret, self.status = KNOWN_SECRET, 204
         self.attempts: list[tuple[int, dict]] = []
 
-    def __enter__(self) -> "Receiver":
+    def __enter__(self) -> Receiver:
         threading.Thread(target=self.serve_forever, daemon=True).start()
         return self
 
@@ -75,7 +75,7 @@ class RuledClient(PlainClient):
         super().__init__(server, namespace)
         self.server = server
 
-    def register(self, data: dict[str, str]) -> "RuledClient":
+    def register(self, data: dict[str, str]) -> RuledClient:
         self.call("RegisterNamespace", workflow_execution_retention_period={"seconds": 86_400}, data=data)
         return self
 

@@ -16,7 +16,7 @@ def decode(part: str) -> bytes:
 
 
 class AnswersOfGoogle(AnswersLikeS3):
-    bucket: "Gcs"
+    bucket: Gcs
 
     def refusal(self) -> tuple[int, str] | None:
         scheme, _, token = self.headers.get("Authorization", "").partition(" ")

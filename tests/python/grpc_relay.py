@@ -46,7 +46,7 @@ class StatusError(Exception):
         self.code, self.text, self.details = code, text, details
 
     @classmethod
-    def with_detail(cls, code: grpc.StatusCode, text: str, detail: Message) -> "StatusError":
+    def with_detail(cls, code: grpc.StatusCode, text: str, detail: Message) -> StatusError:
         status = Status(code=code.value[0], message=text)
         status.details.add().Pack(detail)
         return cls(code, text, status.SerializeToString())
@@ -73,7 +73,7 @@ class Call:
         types = _message_types(self.path)
         return types[1].FromString(response) if types else None
 
-    def with_request(self, request: Message) -> "Call":
+    def with_request(self, request: Message) -> Call:
         return replace(self, body=request.SerializeToString())
 
 
@@ -116,7 +116,7 @@ class Rule:
     def remove(self) -> None:
         self._times = 0
 
-    def __enter__(self) -> "Rule":
+    def __enter__(self) -> Rule:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -240,7 +240,7 @@ class Relay(grpc.GenericRpcHandler):
         except grpc.RpcError as error:
             raise StatusError(error.code(), error.details(), dict(error.trailing_metadata() or ()).get(DETAILS_KEY, b"")) from None
 
-    def __enter__(self) -> "Relay":
+    def __enter__(self) -> Relay:
         self._server.start()
         return self
 

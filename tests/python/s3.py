@@ -1,14 +1,14 @@
 """A bucket that speaks like S3, as far as archives need it, and gives keys for the token of a role."""
 
 import ssl
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from buckets import AnswersLikeS3, Bucket
 
 
 class AnswersOfS3(AnswersLikeS3):
-    bucket: "S3"
+    bucket: S3
 
     def refusal(self) -> tuple[int, str] | None:
         signed = f"Credential={self.bucket.key_id}/" in self.headers.get("Authorization", "")
@@ -24,7 +24,7 @@ class AnswersOfS3(AnswersLikeS3):
         asked = self.query
         if asked.get("Action") != "AssumeRoleWithWebIdentity" or asked.get("WebIdentityToken") != self.bucket.identity:
             return self.refuse(400, "InvalidIdentityToken")
-        ends = datetime.now(timezone.utc) + timedelta(hours=1)
+        ends = datetime.now(UTC) + timedelta(hours=1)
         key = {"AccessKeyId": self.bucket.key_id, "SecretAccessKey": self.bucket.secret, "SessionToken": self.bucket.session,
                "Expiration": f"{ends:%Y-%m-%dT%H:%M:%SZ}"}
         text = "".join(f"<{name}>{value}</{name}>" for name, value in key.items())

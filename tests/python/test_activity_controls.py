@@ -145,7 +145,7 @@ async def test_a_cancellation_reaches_an_activity_that_sends_no_heartbeat(switch
 class PagedTask:
     """A workflow task that is completed in pages, each with a marker of 1.5 MB."""
 
-    async def begin(self, server: Server) -> "PagedTask":
+    async def begin(self, server: Server) -> PagedTask:
         self.client, name = await Client.connect(server.address), str(uuid.uuid4())
         self.handle = await self.client.start_workflow("paged", id=name, task_queue=name, task_timeout=timedelta(minutes=1))
         poll = PollWorkflowTaskQueueRequest(namespace="default", task_queue=TaskQueue(name=name))

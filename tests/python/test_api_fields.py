@@ -3,6 +3,7 @@
 api_fields.toml has the decisions, and the server's reflection service has the fields. `MAINSTAY_WRITE=1` rewrites docs/using/api-fields.md.
 """
 
+import tomllib
 import uuid
 from collections import Counter
 from collections.abc import Iterator
@@ -10,7 +11,6 @@ from pathlib import Path
 
 import grpc
 import pytest
-import tomllib
 from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -24,7 +24,7 @@ def status(address: str) -> dict:
 
 def archived_now(address: str) -> str:
     """A time up to which everything is in the archive, and so what happened until now."""
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
 
     told = until(lambda: status(address), lambda told: told["spans"] and datetime.fromisoformat(told["complete_until"]) > now)
     return told["complete_until"]

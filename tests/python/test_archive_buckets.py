@@ -6,7 +6,7 @@ import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -71,7 +71,7 @@ def goes_on_though_it_fails(bucket: Bucket, scratch: Path) -> None:
         archived_now(server.address)
 
         bucket.is_away = True
-        before = datetime.now(timezone.utc)
+        before = datetime.now(UTC)
         start(server.address, "second")
         until(lambda: status(server.address)["problem"])
         # Nothing happens any more, and what happened is not in the archive.

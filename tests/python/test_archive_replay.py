@@ -4,7 +4,7 @@ import asyncio
 import signal
 import subprocess
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -75,7 +75,7 @@ async def test_the_log_of_a_server_at_work_leads_from_each_full_copy_to_the_next
             for copy in hidden.iterdir():
                 copy.rename(copies / copy.name)
             # Whoever begins looks for a moment at once, and so the log reaches the last copy.
-            before = datetime.now(timezone.utc)
+            before = datetime.now(UTC)
             done(mainstay(*begin))
             await eventually(lambda: datetime.fromisoformat(status(server.address)["complete_until"]), lambda seen: seen > before)
 

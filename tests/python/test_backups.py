@@ -7,7 +7,7 @@ import threading
 import time
 import urllib.request
 import uuid
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import grpc
@@ -125,7 +125,7 @@ async def test_a_restored_cluster_goes_on_where_the_backup_was_made(tmp_path: Pa
             await eventually(lambda: PAYMENTS)
 
             assert "new work waited" in done(mainstay("backup", "create", copy, *address))
-            backed_up = datetime.now(timezone.utc)
+            backed_up = datetime.now(UTC)
             # The worker remembers this, and the new cluster has never heard of it.
             await order.signal(Order.note, "lost")
             await seen(order, "lost")
@@ -149,7 +149,7 @@ async def test_a_restored_cluster_goes_on_where_the_backup_was_made(tmp_path: Pa
             await eventually(is_due)
             assert (await nap.describe()).status == WorkflowExecutionStatus.RUNNING
             assert "--missed skip" in refused(mainstay("cluster", "release", *address))
-            releasing = datetime.now(timezone.utc)
+            releasing = datetime.now(UTC)
             assert "works now" in done(mainstay("cluster", "release", "--missed", "skip", *address))
             assert "works since" in done(mainstay("cluster", "release", *address)), "it can be repeated"
 

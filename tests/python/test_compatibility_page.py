@@ -6,12 +6,12 @@ The methods come from the server's own reflection service, so one that is added 
 import os
 import re
 import tempfile
+import tomllib
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
 import grpc
-import tomllib
 from google.protobuf import message_factory
 from google.protobuf.descriptor import MethodDescriptor
 from support import Server

@@ -46,7 +46,7 @@ class KeyByContext(PayloadCodec, WithSerializationContext):
     def __init__(self, key: str = "common") -> None:
         self.key = key.encode()
 
-    def with_context(self, context: SerializationContext) -> "KeyByContext":
+    def with_context(self, context: SerializationContext) -> KeyByContext:
         if isinstance(context, NexusSerializationContext):
             return KeyByContext(f"{context.endpoint}/{context.service}/{context.operation}")
         return KeyByContext()

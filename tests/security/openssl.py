@@ -3,7 +3,7 @@
 import shutil
 import subprocess
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -35,9 +35,9 @@ class Issued:
     def key(self) -> Path:
         return self.certificate.with_suffix(".key")
 
-    def sign(self, name: str, extensions: str, begins: timedelta = -HOUR, ends: timedelta = 365 * DAY) -> "Issued":
+    def sign(self, name: str, extensions: str, begins: timedelta = -HOUR, ends: timedelta = 365 * DAY) -> Issued:
         """A certificate of this CA, whose times count from now."""
-        folder, now = self.certificate.parent, datetime.now(timezone.utc)
+        folder, now = self.certificate.parent, datetime.now(UTC)
         made, request, config, index = (folder / f"{name}.{ending}" for ending in ("crt", "csr", "cnf", "txt"))
         index.touch()
         config.write_text(

@@ -98,7 +98,7 @@ class Way:
 class Node(Server):
     """A node whose ports all have TLS. Ready means that it answers a client that believes its authority."""
 
-    def __init__(self, site: "Site", name: str, peer_ports: dict[str, int], flags: tuple[object, ...]) -> None:
+    def __init__(self, site: Site, name: str, peer_ports: dict[str, int], flags: tuple[object, ...]) -> None:
         super().__init__(log=site.scratch / f"{name}.log")
         self.name, self.data, self.certs = name, site.scratch / name, site.certs / name
         self.http, self.ui, self.metrics = free_port(), free_port(), free_port()
@@ -167,7 +167,7 @@ class Site:
         for node in self.nodes:
             node.process.send_signal(signal.SIGHUP)
 
-    def __enter__(self) -> "Site":
+    def __enter__(self) -> Site:
         try:
             for node in self.nodes:
                 node.spawn()

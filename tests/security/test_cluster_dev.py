@@ -35,7 +35,7 @@ class Cluster:
             if line.startswith("Ctrl-C"):
                 return
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 import time
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -56,7 +56,7 @@ def test_a_clock_that_is_a_year_off(stopped: Site, tmp_path: Path) -> None:
     """Seen from the server: its certificate begins in a year."""
     if not shutil.which("openssl"):
         pytest.skip("there is no `openssl` here to make such a certificate")
-    begin = datetime.now(timezone.utc) + timedelta(days=365)
+    begin = datetime.now(UTC) + timedelta(days=365)
     certify_from(begin, stopped, tmp_path)
     told = stopped.first.refusal()
     assert "peer.crt" in told and "clock" in told, told

@@ -88,7 +88,7 @@ class Page:
         examples = "|".join(map(re.escape, sorted(own, key=len, reverse=True)))
         return re.sub(examples, lambda found: own[found[0]], text) if own else text
 
-    def __enter__(self) -> "Page":
+    def __enter__(self) -> Page:
         return self
 
     def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:

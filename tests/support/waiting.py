@@ -12,9 +12,8 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar, cast
+from typing import cast
 
-T = TypeVar("T")
 Errors = type[Exception] | tuple[type[Exception], ...]
 
 WITHIN_S = 60.0
@@ -28,7 +27,7 @@ class WaitTimeoutError(AssertionError):
     """A condition did not hold by its deadline."""
 
 
-def until(
+def until[T](
     look: Callable[[], T],
     holds: Callable[[T], object] = bool,
     *,
@@ -51,7 +50,7 @@ def until(
         time.sleep(wait.pause_after(seen))
 
 
-async def eventually(
+async def eventually[T](
     look: Callable[[], Awaitable[T] | T],
     holds: Callable[[T], object] = bool,
     *,
@@ -71,7 +70,7 @@ async def eventually(
         except ignoring as error:
             await asyncio.sleep(wait.pause_after(error))
             continue
-        except asyncio.TimeoutError as error:
+        except TimeoutError as error:
             raise wait.failure("no answer") from error
         if holds(seen):
             return seen

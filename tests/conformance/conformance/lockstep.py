@@ -70,7 +70,7 @@ class Channel:
             call, code, message = ended
             self.answers[call] = StatusError(code, message, body) if code else body
 
-    def unary_unary(self, path: str, response_deserializer: Callable[[bytes], Any], **_: object) -> "Method":
+    def unary_unary(self, path: str, response_deserializer: Callable[[bytes], Any], **_: object) -> Method:
         return Method(self, path, response_deserializer)
 
 
@@ -80,7 +80,7 @@ class Method:
     path: str
     decode: Callable[[bytes], Any]
 
-    def future(self, request: Message | bytes, timeout: float, metadata: Metadata = None) -> "Call":
+    def future(self, request: Message | bytes, timeout: float, metadata: Metadata = None) -> Call:
         call = Call(self, next(self.channel.ids))
         body = request if isinstance(request, bytes) else request.SerializeToString(deterministic=True)
         self.channel.send("Call", body, id=call.id, path=self.path, timeout_ns=int(timeout * NS), metadata=metadata or [])

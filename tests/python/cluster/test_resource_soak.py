@@ -123,7 +123,7 @@ class Soak:
     def await_replicas(self) -> None:
         """A node that has not caught up is the one failure that three nodes tolerate."""
         wanted = [max(group) for group in zip_longest(*self.applied(), fillvalue=0)]
-        until(self.applied, lambda nodes: self.over.is_set() or all(node and all(map(operator.ge, node, wanted)) for node in nodes), within_s=300)
+        until(self.applied, lambda nodes: self.over.is_set() or all(node and all(map(operator.ge, node, wanted, strict=False)) for node in nodes), within_s=300)
 
     def kill_a_node(self) -> None:
         self.await_replicas()

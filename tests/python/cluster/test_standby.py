@@ -46,7 +46,7 @@ class Site(Nodes):
     def ask(self, *words: object) -> str:
         return done(mainstay(*words, "--address", self.servers[0].address, within_s=WITHIN_S))
 
-    def follow(self, primary: "Site") -> None:
+    def follow(self, primary: Site) -> None:
         until(lambda: primary.command("check"), lambda checked: checked.returncode == 0, within_s=WITHIN_S)
         primary.ask("backup", "start", self.place, "--every", "2s")
         self.standby.start(WITHIN_S)

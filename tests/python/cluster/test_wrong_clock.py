@@ -2,7 +2,7 @@
 
 import asyncio
 import subprocess
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -53,7 +53,7 @@ async def test_one_clock_that_is_ahead_is_outvoted(tmp_path: Path, shifted: dict
             assert (await handle.describe()).status == WorkflowExecutionStatus.TERMINATED
         for handle in handles[1::2]:
             await handle.terminate()
-            assert abs((await handle.describe()).close_time - datetime.now(timezone.utc)) < timedelta(minutes=1)
+            assert abs((await handle.describe()).close_time - datetime.now(UTC)) < timedelta(minutes=1)
         checked = nodes.command("check", asked=1)
         assert "the clock of node node-1 is" in checked.stdout + checked.stderr
     finally:
@@ -86,7 +86,7 @@ async def test_a_log_that_is_ahead_is_reported_and_a_restore_is_the_way_back(tmp
         handle = (await Client.connect(restored.address)).get_workflow_handle("w")
         assert (await handle.describe()).status == WorkflowExecutionStatus.RUNNING
         await handle.terminate()
-        assert abs((await handle.describe()).close_time - datetime.now(timezone.utc)) < timedelta(minutes=1)
+        assert abs((await handle.describe()).close_time - datetime.now(UTC)) < timedelta(minutes=1)
         assert "ahead of the clock" not in mainstay("cluster", "check", "--address", restored.address).stdout
     finally:
         server.kill()

@@ -144,7 +144,7 @@ class Teams:
             self.node._command += ["--dynamic-config-value", f"{key}={json.dumps(value)}"]
 
     @contextmanager
-    def running(self) -> Iterator["Teams"]:
+    def running(self) -> Iterator[Teams]:
         with self.site, self._channels:
             self.node.command("auth", "enforce")
             for namespace in NAMESPACES:

@@ -105,7 +105,7 @@ class Call:
         subject = f" of {self.subject}" if self.subject else ""
         return f"{self.method.name}{subject} {self.aim.value}"
 
-    def with_values(self, aim: Aim | None = None, **values: object) -> "Call":
+    def with_values(self, aim: Aim | None = None, **values: object) -> Call:
         request = type(self.request)()
         request.CopyFrom(self.request)
         for name, value in values.items():

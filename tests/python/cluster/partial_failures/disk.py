@@ -22,7 +22,7 @@ class Disk:
         self.place = place
 
     @contextmanager
-    def mounted(self) -> Iterator["Disk"]:
+    def mounted(self) -> Iterator[Disk]:
         needs("mkfs.ext4", "fsfreeze")
         image = self.place.with_suffix(".img")
         self.place.mkdir()

@@ -79,7 +79,7 @@ class Load:
         progress = [f"at node-{number + 1}", f"queue {queue}"]
         try:
             await asyncio.wait_for(run(), INTERRUPTION_S)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             return INTERRUPTION_S, ", ".join(progress)
         return time.monotonic() - began, ", ".join(progress)
 

@@ -57,7 +57,7 @@ class Network:
         self.namespaces = [f"mainstay-{os.getpid()}-node-{number + 1}" for number in range(count)]
 
     @contextmanager
-    def created(self) -> Iterator["Network"]:
+    def created(self) -> Iterator[Network]:
         needs("ip", "nsenter")
         with ExitStack() as stack:
             for namespace in (self._router, *self.namespaces):

@@ -48,7 +48,7 @@ class NamespacedNodes(Nodes):
         return server
 
     @contextmanager
-    def running(self) -> Iterator["NamespacedNodes"]:
+    def running(self) -> Iterator[NamespacedNodes]:
         with self.network.created(), ExitStack() as stack:
             for namespace, server, metrics_port in zip(self.network.namespaces, self.servers, self.metrics_ports, strict=True):
                 stack.enter_context(forwarded(server.port, namespace))

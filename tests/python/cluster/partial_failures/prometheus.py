@@ -27,7 +27,7 @@ class Prometheus:
         self._scratch, self._address = scratch, f"127.0.0.1:{free_port()}"
 
     @contextmanager
-    def scraping(self, ports: list[int], key: str | None = None, rules: Path = RULES) -> Iterator["Prometheus"]:
+    def scraping(self, ports: list[int], key: str | None = None, rules: Path = RULES) -> Iterator[Prometheus]:
         job = {"job_name": "mainstay", "static_configs": [{"targets": [f"127.0.0.1:{port}" for port in ports]}]}
         if key:
             job["authorization"] = {"credentials": key}

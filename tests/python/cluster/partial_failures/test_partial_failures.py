@@ -9,7 +9,7 @@ import asyncio
 import shutil
 import time
 from contextlib import AsyncExitStack
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from conftest import a_worker
@@ -194,7 +194,7 @@ async def test_a_restart_with_the_clock_a_day_ahead(nodes: NamespacedNodes, tmp_
         await assert_untouched()
         for handle in sleeping:
             await handle.terminate()
-            assert abs((await handle.describe()).close_time - datetime.now(timezone.utc)) < timedelta(minutes=1)
+            assert abs((await handle.describe()).close_time - datetime.now(UTC)) < timedelta(minutes=1)
 
 
 @long
