@@ -1,12 +1,6 @@
 // The workflows of workflows.go for Restate, each in the form that its manual gives for the purpose.
 
-// Its SDK needs this function, which Node.js has from version 22 on.
-Promise.withResolvers ??= function withResolvers() {
-  const made = {};
-  made.promise = new this((resolve, reject) => Object.assign(made, { resolve, reject }));
-  return made;
-};
-const { RestatePromise, handlers, object, serve, service, workflow } = await import("@restatedev/restate-sdk");
+import { RestatePromise, handlers, object, serve, service, workflow } from "@restatedev/restate-sdk";
 
 // An activity is a `run` block. Restate records its result, and not its input.
 const steps = workflow({

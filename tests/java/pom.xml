@@ -6,7 +6,7 @@
   <version>1</version>
   <description>Programs of the Java SDK against a built server; run by `cargo xtask test --sdk`</description>
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>
@@ -45,6 +45,10 @@
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-surefire-plugin</artifactId>
         <version>3.7.0</version>
+        <configuration>
+          <!-- Java would warn of the SDK's Netty, which loads a native library, and of its Protobuf, which uses Unsafe. -->
+          <argLine>--enable-native-access=ALL-UNNAMED --sun-misc-unsafe-memory-access=allow</argLine>
+        </configuration>
       </plugin>
       <!-- Says where the SDK's files are. -->
       <plugin>
