@@ -118,11 +118,12 @@ async fn start_three(
             .for_each(|(other, address)| peers.set_address(*other, address.clone()));
         nodes.push(start_node(id, count, Some(peers.clone()), &addresses).await?);
     }
-    for group in 0..count as usize {
-        nodes[group % 3].1[group].stand_first().await?;
+    let leaders = || (0..count as usize).map(|group| &nodes[group % 3].1[group]);
+    for leader in leaders() {
+        leader.stand_first().await?;
     }
-    for group in 0..count as usize {
-        while !nodes[group % 3].1[group].leadership().leading {
+    for leader in leaders() {
+        while !leader.leadership().leading {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }

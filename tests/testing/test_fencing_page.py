@@ -20,7 +20,6 @@ from temporalio.worker import Worker
 SNIPPETS = dict(re.findall(r"```(\w+)\n(.*?)```", (TESTS.parent / "docs/using/fencing.md").read_text(), re.S))
 # Temporal's tokens have a shard and its clock near their end. Those of shard 122 have our two marker bytes there.
 LIKE_TEMPORAL = "4a08087a10808040180120" + "01" * 10
-RUNS_TYPESCRIPT = f"eval(require('{TESTS}/typescript/node_modules/typescript').transpile(fs.readFileSync(process.argv[1], 'utf8')))"
 # Each prints the fencing token of each argument, or a dash.
 PROGRAMS = {
     "python": ([sys.executable, "main.py"], """import sys\n@\nfor text in sys.argv[1:]:
@@ -29,7 +28,7 @@ PROGRAMS = {
     "go": (["go", "run", "main.go"], """package main; import ("encoding/hex"; "errors"; "fmt"; "os")\n@
         func main() { for _, text := range os.Args[1:] { bytes, _ := hex.DecodeString(text)
         if token, err := fencingToken(bytes); err == nil { fmt.Printf("%x\\n", token) } else { fmt.Println("-") } } }"""),
-    "typescript": (["node", "-e", RUNS_TYPESCRIPT, "main.ts"], """@ for (const text of process.argv.slice(2))
+    "typescript": (["node", "main.ts"], """@ for (const text of process.argv.slice(2))
         try { console.log(Buffer.from(fencingToken(Buffer.from(text, 'hex'))).toString('hex')) } catch { console.log('-') }"""),
     "java": ([*JAVA, "Main.java"], """import java.util.*; class Main { @ public static void main(String[] all) { for (String text : all)
         try { System.out.println(HexFormat.of().formatHex(fencingToken(HexFormat.of().parseHex(text)))); }

@@ -152,7 +152,7 @@ def test_a_server_that_java_has_downloaded_is_replaced(tmp_path: Path) -> None:
 
 @long
 def test_start_local_of_java_needs_no_edit(tmp_path: Path) -> None:
-    (tmp_path / "pom.xml").write_text((TESTS / "java/secured/pom.xml").read_text().replace("temporal-sdk", "temporal-testing"))
+    shutil.copy(TESTS / "java/pom.xml", tmp_path)
     (tmp_path / "src/main/java").mkdir(parents=True)
     (tmp_path / "src/main/java/Local.java").write_text(JAVA_TEST)
     libraries = java_libraries(tmp_path, tmp_path)

@@ -26,7 +26,7 @@ pub fn build() -> Result<PathBuf, Failure> {
     let merger = llvm_tool("llvm-profdata")?;
     run(Command::new(&merger).args(["merge", "--version"]))?;
     run(Command::new("go").arg("version"))
-        .map_err(|why| format!("{why}; the training needs Go 1.26 or newer"))?;
+        .map_err(|why| format!("{why}; the training needs Go 1.27 or newer"))?;
 
     // Each build has a directory of its own. Cargo gives builds whose flags remap paths the same file names, whatever their
     // other flags are, so in one directory each would replace the other, and the next call would do everything again.

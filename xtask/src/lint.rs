@@ -120,7 +120,7 @@ fn mypy(files: &[String]) -> Outcome {
 fn gofmt(files: &[String]) -> Outcome {
     let output = Command::new("gofmt").arg("-l").args(files).output();
     let output =
-        output.map_err(|_| Missing("there is no `gofmt` here; install Go 1.26 or newer".into()))?;
+        output.map_err(|_| Missing("there is no `gofmt` here; install Go 1.27 or newer".into()))?;
     let unlike = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     if !unlike.is_empty() {
         return Ok(Err(format!("not as gofmt writes them: {unlike}")));

@@ -52,7 +52,7 @@ pub fn upgrade(server: &Path, counts: &mut Counts) -> Outcome {
 }
 
 fn play(server: &Path, flags: &[&str], timeout: Duration, counts: &mut Counts) -> Outcome {
-    needs("go", "Go 1.26 or newer")?;
+    needs("go", "Go 1.27 or newer")?;
 
     Ok(driver(server)
         .and_then(|mut driver| run_and_read(driver.args(flags), timeout, |line| counts.read(line))))

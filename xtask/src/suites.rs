@@ -369,13 +369,13 @@ pub fn sdk(report: &mut Report) -> Result<(), Failure> {
 }
 
 pub fn typescript(server: &Path, counts: &mut Counts) -> Outcome {
-    needs("npm", "Node.js 20 or newer")?;
+    needs("npm", "Node.js 26 or newer")?;
     Ok(npm(server, &["ci", "--no-audit", "--no-fund"], counts)
         .and_then(|()| npm(server, &["test"], counts)))
 }
 
 pub fn java(server: &Path, counts: &mut Counts) -> Outcome {
-    needs("mvn", "Java 17 or newer, with Maven")?;
+    needs("mvn", "Java 25 or newer, with Maven 3.10")?;
     against(
         server,
         Command::new("mvn")
@@ -507,7 +507,7 @@ fn rolling_upgrade(server: &Path, counts: &mut Counts) -> Outcome {
 }
 
 fn go(server: &Path, counts: &mut Counts) -> Outcome {
-    needs("go", "Go 1.26 or newer")?;
+    needs("go", "Go 1.27 or newer")?;
     let mut command = Command::new("go");
     // `cargo xtask lint` runs all of vet's checks. A subset of them would analyse the SDK once more.
     against(
@@ -522,7 +522,7 @@ fn go(server: &Path, counts: &mut Counts) -> Outcome {
 
 /// Installs what the programs of the TypeScript suite need, if it is not there.
 pub fn prepare_typescript(server: &Path, counts: &mut Counts) -> Result<(), Missing> {
-    needs("npm", "Node.js 20 or newer")?;
+    needs("npm", "Node.js 26 or newer")?;
     if Path::new("tests/typescript/node_modules/.package-lock.json").exists() {
         return Ok(());
     }

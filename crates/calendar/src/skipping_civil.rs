@@ -94,7 +94,11 @@ pub(crate) fn instant(zone: &TimeZone, at: DateTime) -> Option<i64> {
     };
 
     // The offset depends on the instant that is looked for. So it is guessed from the local time taken as UTC, and corrected once.
-    let naive = at.to_zoned(TimeZone::UTC).ok()?.timestamp().as_second();
+    let naive = at
+        .to_zoned_datetime(TimeZone::UTC)
+        .ok()?
+        .timestamp()
+        .as_second();
     let guess = naive - offset(naive)?;
     let second = naive - offset(guess)?;
 

@@ -295,7 +295,7 @@ pub fn read_time(text: &str) -> Option<Timestamp> {
     let civil = || {
         text.parse::<jiff::civil::DateTime>()
             .ok()?
-            .to_zoned(jiff::tz::TimeZone::UTC)
+            .to_zoned_datetime(jiff::tz::TimeZone::UTC)
             .ok()
     };
 

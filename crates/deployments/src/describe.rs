@@ -90,9 +90,8 @@ fn drainage(version: &DeploymentVersionRecord) -> Option<VersionDrainageInfo> {
 /// The current and the ramping version of a deployment, also in the deprecated fields.
 fn routing_config(deployment: &DeploymentRecord) -> RoutingConfig {
     let routing = deployment.routing.clone().unwrap_or_default();
-    let named = |build: &str| {
-        Some(Version::new(deployment.name.clone(), build)).filter(|_| !build.is_empty())
-    };
+    let named =
+        |build: &str| (!build.is_empty()).then(|| Version::new(deployment.name.clone(), build));
     let current = named(&routing.current_build_id);
     // The outer `None` means that there is no ramp, and the inner one a ramp to unversioned workers.
     let ramping = routing.ramp.as_ref().map(|ramp| named(&ramp.build_id));

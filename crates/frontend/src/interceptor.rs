@@ -74,7 +74,6 @@ pub struct Next {
 
 impl Next {
     /// Passes a call to the next interceptor, or to the frontend if there is none.
-    #[must_use]
     pub fn forward(&self, call: RawCall) -> ReplyFuture {
         let mut next = self.clone();
         if next.interceptors.is_empty() {

@@ -133,15 +133,17 @@ fn extended_info(run: &Run, events: &[Bytes]) -> Option<WorkflowExecutionExtende
     let run_timeout_ns = nanos(started.workflow_run_timeout.as_ref());
 
     // A reset begins both timeouts anew. The import caps the run's deadline by the workflow's.
-    let execution_deadline_ns;
-    let run_deadline_ns;
-    if reset_ns > 0 {
-        execution_deadline_ns = deadline_ns(reset_ns, execution_timeout_ns);
-        run_deadline_ns = deadline_ns(reset_ns, run_timeout_ns);
+    let was_reset = reset_ns > 0;
+    let execution_deadline_ns = if was_reset {
+        deadline_ns(reset_ns, execution_timeout_ns)
     } else {
-        execution_deadline_ns = time_ns(started.workflow_execution_expiration_time.as_ref()).max(0);
-        run_deadline_ns = deadline_ns(time_ns(run.info.execution_time.as_ref()), run_timeout_ns);
-    }
+        time_ns(started.workflow_execution_expiration_time.as_ref()).max(0)
+    };
+    let run_deadline_ns = if was_reset {
+        deadline_ns(reset_ns, run_timeout_ns)
+    } else {
+        deadline_ns(time_ns(run.info.execution_time.as_ref()), run_timeout_ns)
+    };
 
     Some(WorkflowExecutionExtendedInfo {
         execution_expiration_time: time(execution_deadline_ns),

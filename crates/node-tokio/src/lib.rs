@@ -25,13 +25,11 @@ pub type Listener = <TokioRuntime as Runtime>::Listener;
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Starts a single node. See [`mainstay_node::Node::start`].
-#[must_use]
 pub fn start(config: Config, stores: Stores) -> BoxFuture<Result<Node, StartError>> {
     Box::pin(Node::start(config, stores))
 }
 
 /// Waits until the node is part of a cluster. See [`JoinConfig::join`].
-#[must_use]
 pub fn join(
     joining: JoinConfig,
     listener: Listener,
@@ -41,7 +39,6 @@ pub fn join(
 }
 
 /// Starts a node of a cluster. See [`mainstay_node::Node::start_in`].
-#[must_use]
 pub fn start_in(
     config: Config,
     stores: Stores,
@@ -51,13 +48,11 @@ pub fn start_in(
 }
 
 /// Serves gRPC until `stop` is ready. See [`mainstay_frontend::serve_router`].
-#[must_use]
 pub fn serve(listener: Listener, router: Router, stop: BoxFuture<()>) -> BoxFuture<()> {
     Box::pin(frontend::serve_router(listener, router, stop))
 }
 
 /// Backs up everything that the cluster holds. See [`Service::back_up`].
-#[must_use]
 pub fn back_up(node: Node) -> BoxFuture<Result<BackupParts, Error>> {
     // With the concrete type the compiler cannot prove that the future is `Send`. The trait's bound says so.
     fn back_up_service<S: Service>(node: S) -> BoxFuture<Result<BackupParts, Error>> {
@@ -70,7 +65,6 @@ pub fn back_up(node: Node) -> BoxFuture<Result<BackupParts, Error>> {
 /// Prepares the continuous backup (the archiver) and Temporal's archival.
 ///
 /// After [`Archiver::check_at_start`] it returns the node's archival, and a future that runs both until it is dropped.
-#[must_use]
 pub fn archive(node: Node, open_store: OpenStore) -> BoxFuture<(Arc<Archival>, BoxFuture<()>)> {
     let node = Arc::new(node);
     let archival = Arc::new(Archival::new(node.clone(), Arc::clone(&open_store)));

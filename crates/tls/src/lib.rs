@@ -19,6 +19,9 @@ mod server;
 mod sniff;
 mod stream;
 
+// Only its build script is needed.
+use mainstay_toolchain as _;
+
 pub use certificate::{CertificateInfo, read_certificates};
 pub use client::{Client, ClientOptions, Verify, is_without_tls};
 pub use files::{ClientPair, Pair, trust_store};

@@ -207,11 +207,13 @@ impl<'ast> Visit<'ast> for Finder<'_> {
                 lit: Lit::Bool(it), ..
             }) => self.add("constant", it, &(!it.value).to_string()),
             Expr::If(it) => self.condition(&it.cond),
-            Expr::Match(it) => it
-                .arms
-                .iter()
-                .flat_map(|arm| &arm.guard)
-                .for_each(|(_, guard)| self.condition(guard)),
+            Expr::Match(it) => {
+                for arm in &it.arms {
+                    if let syn::Pat::Guard(guarded) = &arm.pat {
+                        self.condition(&guarded.guard);
+                    }
+                }
+            }
             Expr::Const(_) | Expr::Repeat(_) => return,
             _ => {}
         }

@@ -37,7 +37,6 @@ pub fn serve_peers(
 }
 
 /// Starts the node's log, and on it the replica of a group.
-#[must_use]
 pub fn start_replica(
     group: u32,
     log: Arc<dyn LogStore>,

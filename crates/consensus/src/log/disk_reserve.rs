@@ -95,7 +95,7 @@ impl DiskReserve {
         };
 
         self.left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, subtract)
             .map(drop)
             .map_err(|_| FULL.to_owned())
     }

@@ -488,7 +488,7 @@ mod tests {
                 .model
                 .values()
                 .take(usize::try_from(count).expect("small"))
-                .last()
+                .next_back()
             else {
                 return;
             };

@@ -70,7 +70,7 @@ impl RateLimiter {
     /// Charges `cost` nanoseconds if they fit within the burst tolerance, and returns whether they did.
     fn take_for(&self, cost: i64, now: Timestamp) -> bool {
         let now = now.as_nanos();
-        let taken = self.full_at.fetch_update(Relaxed, Relaxed, |full_at| {
+        let taken = self.full_at.try_update(Relaxed, Relaxed, |full_at| {
             let next = self.next(full_at, now, cost);
             (next - now <= self.tolerance(cost)).then_some(next)
         });
@@ -83,7 +83,7 @@ impl RateLimiter {
         let now = now.as_nanos();
         let latest = now.saturating_add(self.tolerance(cost));
         let next = |full_at| Some(self.next(full_at, now, cost).min(latest));
-        let _ = self.full_at.fetch_update(Relaxed, Relaxed, next);
+        let _ = self.full_at.try_update(Relaxed, Relaxed, next);
     }
 
     /// The theoretical arrival time after one more call.

@@ -146,7 +146,7 @@ fn event(step: &Step) -> Event {
                 build: version.to_string(),
                 is_versioned: version > 0,
             };
-            let deployed = Some(deployed).filter(|_| id % 2 == 0 || version > 0);
+            let deployed = (id % 2 == 0 || version > 0).then_some(deployed);
             let poller = Poller {
                 id: id as u64,
                 identity,

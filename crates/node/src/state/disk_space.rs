@@ -67,7 +67,7 @@ impl DiskSpace {
         // Count down the samples for which a worker whose result was refused may still retry. The countdown stops at 0.
         let _was_zero =
             self.result_retries
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                     left.checked_sub(1)
                 });
 

@@ -58,16 +58,56 @@ type Name = *const c_char;
 type Data = *const c_void;
 const CWD: c_int = libc::AT_FDCWD;
 
-crash_point!(write(file: c_int, data: Data, size: size_t) -> ssize_t, SYS_write, before("write", file));
-crash_point!(pwrite(file: c_int, data: Data, size: size_t, at: off_t) -> ssize_t, SYS_pwrite64, before("write", file));
-crash_point!(pwrite64(fd: c_int, data: Data, size: size_t, at: off_t) -> ssize_t, SYS_pwrite64, before("write", fd));
-crash_point!(ftruncate(file: c_int, size: off_t) -> c_int, SYS_ftruncate, before("truncate", file));
-crash_point!(ftruncate64(file: c_int, size: off_t) -> c_int, SYS_ftruncate, before("truncate", file));
-crash_point!(rename(from: Name, to: Name) -> c_int, SYS_rename, before_at("rename to", CWD, to));
-crash_point!(link(from: Name, to: Name) -> c_int, SYS_link, before_at("link", CWD, to));
-crash_point!(mkdir(path: Name, mode: mode_t) -> c_int, SYS_mkdir, before_at("mkdir", CWD, path));
-crash_point!(unlink(path: Name) -> c_int, SYS_unlink, before_at("unlink", CWD, path));
-crash_point!(unlinkat(at: c_int, path: Name, flags: c_int) -> c_int, SYS_unlinkat, before_at("unlink", at, path));
+crash_point!(
+    write(file: c_int, data: Data, size: size_t) -> ssize_t,
+    SYS_write,
+    before("write", file)
+);
+crash_point!(
+    pwrite(file: c_int, data: Data, size: size_t, at: off_t) -> ssize_t,
+    SYS_pwrite64,
+    before("write", file)
+);
+crash_point!(
+    pwrite64(fd: c_int, data: Data, size: size_t, at: off_t) -> ssize_t,
+    SYS_pwrite64,
+    before("write", fd)
+);
+crash_point!(
+    ftruncate(file: c_int, size: off_t) -> c_int,
+    SYS_ftruncate,
+    before("truncate", file)
+);
+crash_point!(
+    ftruncate64(file: c_int, size: off_t) -> c_int,
+    SYS_ftruncate,
+    before("truncate", file)
+);
+crash_point!(
+    rename(from: Name, to: Name) -> c_int,
+    SYS_rename,
+    before_at("rename to", CWD, to)
+);
+crash_point!(
+    link(from: Name, to: Name) -> c_int,
+    SYS_link,
+    before_at("link", CWD, to)
+);
+crash_point!(
+    mkdir(path: Name, mode: mode_t) -> c_int,
+    SYS_mkdir,
+    before_at("mkdir", CWD, path)
+);
+crash_point!(
+    unlink(path: Name) -> c_int,
+    SYS_unlink,
+    before_at("unlink", CWD, path)
+);
+crash_point!(
+    unlinkat(at: c_int, path: Name, flags: c_int) -> c_int,
+    SYS_unlinkat,
+    before_at("unlink", at, path)
+);
 
 /// On a scheduled thread only the simulated disk is synced, and no device is waited for.
 #[unsafe(no_mangle)]

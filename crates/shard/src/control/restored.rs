@@ -336,7 +336,7 @@ mod tests {
             let value = Bytes::from_static(b"value");
             assert_eq!(
                 settled(&key, value.clone()),
-                Ok(Some(value).filter(|_| is_kept)),
+                Ok(is_kept.then_some(value)),
                 "{key:02x?}"
             );
         }

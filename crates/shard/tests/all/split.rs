@@ -358,7 +358,9 @@ impl World {
             let (now_ns, host) = (self.now_ns, &self.hosts[&group]);
             let visit = &mut |row: TimerRow| {
                 let is_due = row.due_ns <= now_ns;
-                rows.extend(Some(row).filter(|_| is_due));
+                if is_due {
+                    rows.push(row);
+                }
                 is_due
             };
             host.shard.timers_from(i64::MIN, visit).expect("scans");

@@ -84,7 +84,7 @@ impl Traffic {
         let client = Client::new(&[address], 0, "writer");
         let mut callbacks_left = CALLBACKS_MAX;
 
-        for number in 0.. {
+        for number in 0..u32::MAX {
             SimRuntime::sleep(Duration::from_millis(draw(50..1_200))).await;
             if self.is_paused.load(Ordering::Relaxed) {
                 continue;
