@@ -379,7 +379,7 @@ fn redirect_to_clean_path(api: &Api, verb: &Method, head: &Parts) -> Option<Http
     if let Some(query) = head.uri.query() {
         location.extend(["?", query]);
     }
-    HeaderValue::try_from(location).ok().map(moved)
+    HeaderValue::from_bytes(location.as_bytes()).ok().map(moved)
 }
 
 fn moved(to: HeaderValue) -> HttpResponse {

@@ -408,7 +408,7 @@ fn unavailable(problem: Problem) -> AuthError {
 
 /// A header value that is marked sensitive, so that logs redact it.
 fn sensitive_header(text: &str) -> Result<HeaderValue, AuthError> {
-    let mut value = HeaderValue::from_str(text).map_err(|_| {
+    let mut value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| {
         AuthError::Rejected(
             "a secret contains characters that are invalid in an HTTP header".into(),
         )

@@ -55,7 +55,8 @@ pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> Cow<'a, str> {
 pub(crate) fn set(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), String> {
     let invalid = || format!("header {name:?} has a name or value that HTTP does not allow");
     let name = HeaderName::try_from(name).map_err(|_| invalid())?;
-    let value = HeaderValue::try_from(value).map_err(|_| invalid())?;
+    // Only as bytes may a value have other characters than ASCII.
+    let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
     headers
         .try_insert(name, value)
         .map(drop)

@@ -239,7 +239,7 @@ pub fn header_value(links: &[NexusLink]) -> String {
 
 /// Sets the `nexus-link` header, unless no link can be written.
 pub(crate) fn write_header(headers: &mut HeaderMap, links: &[NexusLink]) {
-    if let Ok(value) = http::HeaderValue::try_from(header_value(links))
+    if let Ok(value) = http::HeaderValue::from_bytes(header_value(links).as_bytes())
         && !value.is_empty()
     {
         headers.insert(LINK, value);

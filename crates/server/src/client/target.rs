@@ -194,10 +194,11 @@ impl Target {
         let key = key.map_err(|_| ClientError::InvalidHeaderName {
             name: name.to_owned(),
         })?;
-        let mut value =
-            AsciiMetadataValue::try_from(value).map_err(|_| ClientError::InvalidHeaderValue {
+        let mut value = AsciiMetadataValue::try_from(value.as_bytes()).map_err(|_| {
+            ClientError::InvalidHeaderValue {
                 name: name.to_owned(),
-            })?;
+            }
+        })?;
 
         value.set_sensitive(true);
         self.headers.add(key, value);

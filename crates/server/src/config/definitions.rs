@@ -145,7 +145,7 @@ fn reword(message: &str) -> String {
     if message.contains("invalid digit") {
         return NUMBER.into();
     }
-    if message.contains("ByteSize") || message.contains("SI unit") {
+    if message.contains("byte size") {
         return "it must be a size, as 500MiB or 20GB".into();
     }
     match message

@@ -361,7 +361,7 @@ fn post(
 ) -> Result<(), Box<dyn std::error::Error>> {
     let mut request = hyper::Request::post(format!("http://{}{}", settings.host, settings.path));
     for (name, value) in &settings.headers {
-        request = request.header(name, value);
+        request = request.header(name, value.as_bytes());
     }
     let request = request
         .header("content-type", "application/x-protobuf")
