@@ -1,6 +1,5 @@
 //! The servers of earlier releases, which tests play against today's. Each is built once from its commit and kept in the build cache.
 
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
@@ -201,28 +200,17 @@ fn with_profiles_of(old: &str, new: &str) -> String {
 
 /// Gives cargo the libraries of others that today's server is built with. It looks itself which of them fit.
 fn share_libraries(from: &Path, to: &Path) -> io::Result<()> {
-    // Small files that cargo may write to are copied, with their times, by which it knows what is fresh.
-    for part in [".fingerprint", "build"] {
-        fs::create_dir_all(to.join(part))?;
-        let copied = Command::new("cp")
-            .arg("-a")
-            .args(of_others(&from.join(part))?)
-            .arg(to.join(part))
-            .status()?;
-        if !copied.success() {
-            return Err(io::Error::other("cp failed"));
-        }
-    }
-    // Libraries are only read, or replaced as a whole: another name for the same file will do.
-    fs::create_dir_all(to.join("deps"))?;
-    for file in of_others(&from.join("deps"))? {
-        let is_library = file
-            .extension()
-            .and_then(OsStr::to_str)
-            .is_some_and(|end| ["rlib", "rmeta", "so"].contains(&end));
-        if let (true, Some(name)) = (is_library, file.file_name()) {
-            fs::hard_link(&file, to.join("deps").join(name))?;
-        }
+    // Cargo has a directory for each package, with its libraries and their fingerprints.
+    fs::create_dir_all(to.join("build"))?;
+
+    // The copies keep their times, by which cargo knows what is fresh.
+    let copied = Command::new("cp")
+        .arg("-a")
+        .args(of_others(&from.join("build"))?)
+        .arg(to.join("build"))
+        .status()?;
+    if !copied.success() {
+        return Err(io::Error::other("cp failed"));
     }
     Ok(())
 }
@@ -233,7 +221,7 @@ fn of_others(directory: &Path) -> io::Result<Vec<PathBuf>> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         ["mainstay", "xtask"]
             .iter()
-            .any(|ours| name.trim_start_matches("lib").starts_with(ours))
+            .any(|ours| name.starts_with(ours))
     };
     let paths: io::Result<Vec<PathBuf>> = fs::read_dir(directory)?
         .map(|entry| Ok(entry?.path()))
@@ -258,30 +246,25 @@ mod tests {
     fn our_own_libraries_are_not_shared() {
         let scratch = std::env::temp_dir().join(format!("mainstay-share-{}", std::process::id()));
         let (from, to) = (scratch.join("from"), scratch.join("to"));
-        for name in [
-            ".fingerprint/serde-1",
-            ".fingerprint/mainstay-api-1",
-            "build/mainstay-api-1",
-            "build/ring-1",
-            "deps",
-        ] {
-            fs::create_dir_all(from.join(name)).expect("a directory");
+        let others = [
+            "build/serde/1/out/libserde-1.rlib",
+            "build/serde/1/fingerprint/lib-serde",
+        ];
+        let ours = [
+            "build/mainstay-api/1/out/libmainstay_api-1.rlib",
+            "build/xtask/1/fingerprint/bin-xtask",
+        ];
+        for name in others.iter().chain(&ours) {
+            let file = from.join(name);
+            fs::create_dir_all(file.with_file_name("")).expect("a directory");
+            fs::write(file, "").expect("a file");
         }
-        for name in ["libserde-1.rlib", "libmainstay_api-1.rlib", "serde-1.d"] {
-            fs::write(from.join("deps").join(name), "").expect("a file");
-        }
+
         share_libraries(&from, &to).expect("shared");
-        let shared = |name: &str| to.join(name).exists();
-        assert!(
-            shared("deps/libserde-1.rlib")
-                && shared(".fingerprint/serde-1")
-                && shared("build/ring-1")
-        );
-        assert!(
-            !shared("deps/libmainstay_api-1.rlib")
-                && !shared("build/mainstay-api-1")
-                && !shared("deps/serde-1.d")
-        );
+
+        let is_shared = |name: &str| to.join(name).exists();
+        assert_eq!(others.map(is_shared), [true, true]);
+        assert_eq!(ours.map(is_shared), [false, false]);
         fs::remove_dir_all(&scratch).expect("removed");
     }
 }

@@ -40,8 +40,9 @@ fn compile(file: &str, libraries: &[Artifact], program: &Path) -> Result<(), Fai
     // The stable compiler has the sanitizer and its runtime, but accepts the flag only with this variable.
     rustc.arg("-Zsanitizer=address").env("RUSTC_BOOTSTRAP", "1");
 
-    rustc.arg("-L").arg(Profile::Dev.directory().join("deps"));
     for library in libraries {
+        // Cargo gives each library a directory of its own, where the compiler looks for those that others depend on.
+        rustc.arg("-L").arg(library.file().with_file_name(""));
         rustc.arg(format!(
             "--extern={}={}",
             library.name(),
