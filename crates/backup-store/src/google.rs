@@ -85,6 +85,8 @@ pub(crate) fn open(
         .with_bucket_name(bucket)
         .with_base_url(&settings.endpoint)
         .with_service_account_key(settings.key()?)
+        // Not every emulator or proxy supports batch requests.
+        .with_disable_bulk_delete(true)
         .with_client_options(client(&settings.endpoint))
         .with_retry(retries(RETRY_AFTER))
         .build()
@@ -94,6 +96,11 @@ pub(crate) fn open(
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
+    use object_store::ObjectStoreExt;
+
     use super::*;
 
     fn set<'a>(name: &'a str, value: &'a str) -> impl Fn(&str) -> Option<String> + 'a {
@@ -145,5 +152,30 @@ mod tests {
             );
             assert_eq!(open("bucket", Environment(&variable)).err(), None);
         }
+    }
+
+    #[tokio::test]
+    async fn an_object_is_deleted_without_a_batch_request() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
+        let host = listener.local_addr().expect("has an address").to_string();
+        let emulator = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().expect("accepts");
+            let head: Vec<String> = BufReader::new(&stream)
+                .lines()
+                .map(|line| line.expect("reads"))
+                .take_while(|line| !line.is_empty())
+                .collect();
+            stream
+                .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+                .expect("writes");
+            head
+        });
+        let variable = set("STORAGE_EMULATOR_HOST", &host);
+        let store = open("bucket", Environment(&variable)).expect("opens");
+
+        store.delete(&"object".into()).await.expect("deletes");
+
+        let head = emulator.join().expect("has answered");
+        assert_eq!(head[0], "DELETE /bucket/object HTTP/1.1");
     }
 }
