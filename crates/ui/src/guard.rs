@@ -256,7 +256,8 @@ fn set_security_headers(headers: &mut HeaderMap, codec: &str) {
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self' {codec}; \
          form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
     );
-    if let Ok(policy) = policy.parse() {
+    // The configured codec server may have other characters than ASCII, which a header takes only as bytes.
+    if let Ok(policy) = HeaderValue::from_bytes(policy.as_bytes()) {
         headers.insert(CONTENT_SECURITY_POLICY, policy);
     }
 
@@ -282,6 +283,13 @@ fn set_security_headers(headers: &mut HeaderMap, codec: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_codec_server_beyond_ascii_does_not_remove_the_policy() {
+        let mut headers = HeaderMap::new();
+        set_security_headers(&mut headers, "https://codec.example/büro");
+        assert!(headers.contains_key(CONTENT_SECURITY_POLICY));
+    }
 
     #[test]
     fn addresses_and_known_names_are_hosts() {
