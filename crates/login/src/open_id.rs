@@ -18,6 +18,7 @@ use mainstay_access::AuthError;
 use mainstay_access::rules::{Claims, VERIFIABLE_CLAIMS, why_unverified};
 use mainstay_base::sync::lock;
 use mainstay_base::{Duration, Timestamp};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use crate::fetch::{Address, Fetcher, Problem, Web};
@@ -182,7 +183,9 @@ impl OpenId {
         ]);
         let endpoint = &provider.discovery.authorization_endpoint;
         let separator = if endpoint.contains('?') { '&' } else { '?' };
-        let address = format!("{endpoint}{separator}{query}");
+        // The address becomes a `Location` header. Every set of characters includes those beyond ASCII.
+        let encoded_endpoint = utf8_percent_encode(endpoint, CONTROLS);
+        let address = format!("{encoded_endpoint}{separator}{query}");
 
         Ok(AuthorizationRequest {
             address,

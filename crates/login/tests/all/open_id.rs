@@ -64,7 +64,7 @@ impl Provider {
     fn describe(&self) -> Value {
         let at = |path| format!("{}/{path}", self.base);
         let mut description = json!({
-            "issuer": self.base, "authorization_endpoint": at("authorize?tenant=1"), "token_endpoint": at("token"),
+            "issuer": self.base, "authorization_endpoint": at("authorize?tenant=1&realm=büro"), "token_endpoint": at("token"),
             "jwks_uri": at("keys"), "userinfo_endpoint": at("me"),
         });
         if !self.by_header {
@@ -155,6 +155,7 @@ async fn the_code_flow_logs_a_user_in() {
             .unwrap();
         let (path, query) = left.address.split_once('?').unwrap();
         assert_eq!(path, format!("{}/authorize", provider.base));
+        assert!(query.contains("&realm=b%C3%BCro&"), "{query}");
         let asked: BTreeMap<String, String> = form_urlencoded::parse(query.as_bytes())
             .into_owned()
             .collect();
