@@ -19,8 +19,7 @@ const FILES: [&str; 2] = [
 const LIBRARIES: [&str; 2] = ["mimalloc", "mainstay_base"];
 
 pub fn run_all() -> Result<(), Failure> {
-    let mut libraries = artifacts::build(&Profile::Dev.arguments("mainstay"))?;
-    libraries.retain(|artifact| LIBRARIES.contains(&artifact.name()));
+    let libraries = artifacts::build(&Profile::Dev.arguments("mainstay"))?;
 
     let program = Profile::Dev.directory().join("sanitized-tests");
     for file in FILES {
@@ -43,11 +42,13 @@ fn compile(file: &str, libraries: &[Artifact], program: &Path) -> Result<(), Fai
     for library in libraries {
         // Cargo gives each library a directory of its own, where the compiler looks for those that others depend on.
         rustc.arg("-L").arg(library.file().with_file_name(""));
-        rustc.arg(format!(
-            "--extern={}={}",
-            library.name(),
-            library.file().display()
-        ));
+        if LIBRARIES.contains(&library.name()) {
+            rustc.arg(format!(
+                "--extern={}={}",
+                library.name(),
+                library.file().display()
+            ));
+        }
     }
 
     run(&mut rustc)
