@@ -73,11 +73,13 @@ impl Episode<'_> {
         let elections_before = elections();
         let earlier_divergences = replicas::alarms(self.world, AlarmKind::Divergence);
 
-        // The victim's timer may have fired already. A replica that is behind then fails in an entry that the others have
-        // applied without the bug, and rightly diverges.
+        // The victim's timer may have fired already. A replica that lacks this entry then fails in it, while the others have
+        // applied it without the bug, and rightly diverges. A lag in the entries of other workflows excuses nothing.
         let applied = replicas::applied(self.world, self.group);
         let is_any_behind = applied.iter().min() != applied.iter().max();
-        let may_fail_earlier = self.plan.has_background_work && is_any_behind;
+        let lacks_entry_of_victim = is_any_behind
+            && replicas::differ_in_workflow(self.world, self.group, &workflow_id(VICTIM));
+        let may_fail_earlier = self.plan.has_background_work && lacks_entry_of_victim;
 
         for node in &self.plan.failing {
             self.world.failpoints[*node].set(Some(workflow_id(VICTIM)));

@@ -23,6 +23,26 @@ pub(super) fn applied(world: &World, group: u32) -> Vec<Option<u64>> {
     holders.into_iter().map(applied_by).collect()
 }
 
+/// Whether the running replicas of a shard have different rows for a workflow id, in any namespace. A replica that cannot
+/// be read is left out.
+pub(super) fn differ_in_workflow(world: &World, group: u32, workflow_id: &str) -> bool {
+    let rows_on = |node: &SimNode| {
+        let shard = Shard::new(group, node.disk.state());
+        let mut rows = Vec::new();
+        let scanned = shard.rows(&mut |entity, row, value| {
+            if entity.workflow_id == workflow_id {
+                rows.push((entity, row, value));
+            }
+        });
+        scanned.is_ok().then_some(rows)
+    };
+
+    let nodes = world.running_machines();
+    let holders = replicas_agree::holders(group, &nodes);
+    let copies: Vec<_> = holders.into_iter().filter_map(rows_on).collect();
+    copies.iter().any(|rows| *rows != copies[0])
+}
+
 /// Returns the first finding among the replicas of all shards on the running nodes.
 pub(super) fn find(
     world: &World,
