@@ -17,6 +17,8 @@ function fromEnvironment() {
     address: env.TEMPORAL_ADDRESS,
     apiKey: env.TEMPORAL_API_KEY,
     tls: {
+      // Node.js refuses an IP address as the name of a server, and the SDK's client would pass it one.
+      serverNameOverride: 'localhost',
       serverRootCACertificate: read(env.TEMPORAL_TLS_SERVER_CA_CERT_PATH),
       clientCertPair: crt && key ? { crt, key } : undefined,
     },
