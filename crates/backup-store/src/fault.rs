@@ -114,12 +114,19 @@ fn lacks_hard_links(error: &Error, system: &io::Error) -> bool {
 
 /// Describes an error for the user, in one line.
 pub(crate) fn reason(error: &Error) -> String {
-    match error {
-        Error::Unauthenticated { .. } => return "the object store rejected the credentials".into(),
+    let denial = match error {
+        Error::Unauthenticated { .. } => Some("the object store rejected the credentials"),
         Error::PermissionDenied { .. } => {
-            return "the object store denied access with these credentials".into();
+            Some("the object store denied access with these credentials")
         }
-        _ => {}
+        _ => None,
+    };
+    if let Some(denial) = denial {
+        // The code tells a wrong key from a missing permission.
+        return match code(error) {
+            Some(code) => format!("{denial} ({code})"),
+            None => denial.into(),
+        };
     }
 
     if let Some(system) = cause::<io::Error>(error) {
