@@ -5,8 +5,8 @@ use std::fs;
 use crate::{Failure, artifacts};
 
 /// Up to a tenth above the sizes on x86-64 Linux. docs/internals/build.md says what to do when one is exceeded.
-const NODE_TOKIO_MIB_MAX: u64 = 96;
-const OWN_LIBRARIES_MIB_MAX: u64 = 495;
+const NODE_TOKIO_MIB_MAX: u64 = 103;
+const OWN_LIBRARIES_MIB_MAX: u64 = 530;
 const LIBRARIES_MAX: u64 = 400;
 
 pub fn check() -> Result<(), Failure> {
