@@ -8,7 +8,6 @@ use mainstay_runtime::Quota;
 use openraft::SnapshotPolicy;
 
 use crate::Error;
-use crate::wire::vote_limit::{HEARTBEAT_MARKER, VOTE_MARKER};
 
 /// The default of [`Config::max_pending_bytes`]. The simulator's alternative is twice the limit of the node's admission
 /// control, as in production, so that responses of workers have room.
@@ -96,26 +95,27 @@ impl Default for Config {
 impl Config {
     /// Translates these settings into openraft's.
     ///
-    /// Its ticks are off: `timing/elections.rs` sends the heartbeats and begins the elections of all groups. A group
+    /// Its timers are off: `timing/elections.rs` sends the heartbeats and begins the elections of all groups. A group
     /// with one voter elects itself when it starts, and needs neither.
     pub(crate) fn for_openraft(&self, group: u32) -> Result<openraft::Config, Error> {
         let config = openraft::Config {
             cluster_name: format!("group {group}"),
-            heartbeat_interval: millis(HEARTBEAT_MARKER),
-            // Only the time limit of votes (`wire/vote_limit.rs`). How long a voter waits for its leader is decided in
-            // `timing/elections.rs`.
-            election_timeout_min: millis(VOTE_MARKER),
+            // After these two openraft only warns of a heartbeat or a vote without an answer. `group/network.rs` has
+            // the timeouts.
+            heartbeat_interval: millis(self.heartbeat),
+            election_timeout_min: millis(self.election.0),
+            // This is the leader's lease.
             election_timeout_max: millis(self.election.1),
             enable_tick: false,
+            enable_elect: false,
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
             // The answer to a heartbeat may arrive late, and say that entries are missing which the follower has
             // confirmed meanwhile. With this setting the leader compares the logs again. Without it, openraft concludes
             // that the follower lost its log, and panics.
             allow_log_reversion: Some(true),
-            // A follower that is back gets its entries after up to two of these waits, since the next append of the
-            // pipeline begins its own before the first is answered. Its vote may be needed for a commit meanwhile.
-            backoff: "100ms ...400ms".into(),
+            // These waits are short, since a follower that is back may be needed for a commit at once.
+            backoff: Some("100ms ...400ms".into()),
             snapshot_policy: SnapshotPolicy::Never,
             // The log is purged when the group says so, see `Group::compact`.
             max_in_snapshot_log_to_keep: u64::MAX,

@@ -1,7 +1,7 @@
 //! Waits for the first of two futures.
 //!
-//! openraft's own `select2` is an async block, which stores each of its futures twice: as it was given, and as it is
-//! awaited. A worker's poll nests three of them, which would move 150 kB for each call. This one stores its futures once.
+//! A worker's poll nests three of these, so each future is stored once. An async block would store it twice, as it was given and
+//! as it is awaited, and move 150 kB for each call. openraft's `select2` is a method of a runtime, which not every caller has.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -22,6 +22,7 @@ pub mod script;
 mod tasks;
 mod time;
 pub mod trace;
+mod watch;
 mod watchdog;
 mod world;
 

@@ -1,7 +1,7 @@
 //! The [`Runtime`] trait on madsim: what a simulated node sees of the world.
 //!
 //! Channels are tokio's, which need no runtime. The watch channel is the exception: tokio's picks its wake-up order
-//! with a generator that is global to the process, so openraft's simulated one replaces it. Blocking work runs inline,
+//! with a generator that is global to the process, so [`crate::watch`] replaces it. Blocking work runs inline,
 //! since there is only one thread.
 
 use std::any::type_name;
@@ -54,7 +54,7 @@ impl AsyncRuntime for SimRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
     type ThreadLocalRng = Rng;
     type Mpsc = TokioMpsc;
-    type Watch = openraft_rt_sim::SimWatch;
+    type Watch = crate::watch::SimWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 

@@ -27,6 +27,14 @@ impl openraft_rt::Instant for SimInstant {
         let hour = 3_600_000_000_000;
         Self((hour + elapsed + drift) as u64)
     }
+
+    fn checked_add(&self, span: Duration) -> Option<Self> {
+        self.0.checked_add(nanos(span)).map(Self)
+    }
+
+    fn checked_sub(&self, span: Duration) -> Option<Self> {
+        self.0.checked_sub(nanos(span)).map(Self)
+    }
 }
 
 fn nanos(span: Duration) -> u64 {

@@ -30,8 +30,6 @@ const EXEMPT: &[&str] = &[
     "node/src/nexus/operations.rs CALL_TIMEOUT_MIN",
     "frontend/src/serve.rs AGE_MAX",
     // A marker or a unit, and no time that passes.
-    "consensus/src/wire/vote_limit.rs VOTE_MARKER",
-    "consensus/src/wire/vote_limit.rs HEARTBEAT_MARKER",
     "frontend/src/auth/anonymous.rs",
     // The simulator sets it.
     "node/src/config.rs",

@@ -27,9 +27,9 @@ use tokio::sync::Notify;
 use crate::group::forgotten_terms::ForgottenTerms;
 use crate::peer::{PeerError, Peers, RAFT_SERVICE};
 use crate::wire::codec::{self, Input};
+use crate::wire::rpc::VOTE_TIMEOUT;
 use crate::wire::rpc::{self, Method};
 use crate::wire::types::{LeaderId, LogId, Vote};
-use crate::wire::vote_limit::VOTE_TIMEOUT;
 
 /// The timeout of a question, and so how long votes wait for a silent node. A starting replica waits about as long for
 /// a leader anyway.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use openraft::errors::RaftError;
-use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use openraft::raft::TransferLeaderRequest;
 
 use crate::peer::RAFT_SERVICE;
 use crate::timing::elections::ELECTION_SYNCS;
-use crate::wire::rpc;
+use crate::wire::rpc::{self, Candidacy};
 use crate::wire::types::{Types, Vote};
 use crate::{Error, Group, Machine};
 
@@ -124,12 +124,16 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// heartbeats and never stand again, which stops the group if no other voter can stand. The vote that the target would
     /// have asked for makes this node a follower.
     async fn step_down(&self, term: u64, target: u64) -> Result<(), Error> {
-        let last_log_id = self.0.log.tail().last();
-        let request = VoteRequest {
-            vote: Vote::new(term + 1, target),
-            last_log_id,
-            leadership_transfer: true,
+        let request = {
+            let tail = self.0.log.tail();
+            let candidacy = Candidacy {
+                vote: Vote::new(term + 1, target),
+                last_log_id: tail.last(),
+                is_transfer: true,
+            };
+            candidacy.for_voter(tail.vote())
         };
+
         match self.0.raft.vote(request).await {
             Err(RaftError::Fatal(fatal)) => Err(self.fatal(fatal)),
             Ok(_) | Err(RaftError::APIError(_)) => Ok(()),

@@ -121,7 +121,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let membership = config.membership();
         let members = Members {
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             addresses: membership
                 .nodes()
                 .map(|(id, address)| (*id, address.0.clone()))

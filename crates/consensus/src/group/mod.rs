@@ -259,7 +259,10 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             applier,
         )
         .await;
-        let raft = raft.map_err(|fatal| start_failure(&health, &fatal))?;
+        let raft = raft.map_err(|error| match error {
+            RaftError::Fatal(fatal) => start_failure(&health, &fatal),
+            RaftError::APIError(settings) => Error::Settings(settings.to_string()),
+        })?;
         lazy.observe(raft.metrics());
 
         let inner = Inner {

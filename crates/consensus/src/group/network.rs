@@ -21,9 +21,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
@@ -38,9 +37,8 @@ use crate::log::large_entries::is_placeholder;
 use crate::peer::{LARGE_FRAME_BYTES, PeerError, Peers, RAFT_SERVICE};
 use crate::state::quarantine::Quarantine;
 use crate::state::snapshot::{OutgoingSnapshot, Transfers};
-use crate::wire::rpc::{self, Append, AppendReply, Method};
+use crate::wire::rpc::{self, Append, AppendReply, Candidacy, Method, VOTE_TIMEOUT};
 use crate::wire::types::{Address, Data, LeaderId, LogEntry, LogId, Snapshot, Types, Vote, size};
-use crate::wire::vote_limit::VOTE_TIMEOUT;
 
 /// The most appends that are in flight to one peer.
 const PIPELINE: Knob<usize> = Knob::new("replication: appends in flight", 8, &[2, 32]);
@@ -49,6 +47,11 @@ const PIPELINE: Knob<usize> = Knob::new("replication: appends in flight", 8, &[2
 const APPEND_TIMEOUT: Knob<Duration> = Knob::near(
     "consensus group network: append within",
     Duration::from_secs(6),
+);
+/// The timeout of a heartbeat. The next one to that peer waits for it, and must come before the peer's election timeout.
+const HEARTBEAT_TIMEOUT: Knob<Duration> = Knob::near(
+    "consensus wire vote limit: heartbeat within",
+    Duration::from_millis(700),
 );
 
 const _: () = assert!(
@@ -185,6 +188,8 @@ impl LastAck {
 /// openraft's client for one peer. Its fields are copied from [`Network`].
 pub(crate) struct Peer<R: Runtime, M: Machine> {
     id: u64,
+    /// Whether openraft sends heartbeats through this client, and nothing else.
+    is_for_heartbeats: bool,
     group: u32,
     log: Arc<GroupLog>,
     peers: Option<Peers<R>>,
@@ -203,7 +208,7 @@ pub(crate) struct Peer<R: Runtime, M: Machine> {
 }
 
 /// The follower's answer to an append, or the failure of the call.
-type AppendOutcome<C> = Result<StreamAppendResult<C>, RPCError<C>>;
+type AppendOutcome<C> = Result<AppendResult<C>, RPCError<C>>;
 /// Shorthand for the openraft types of a group.
 type T<R, M> = Types<R, <M as Machine>::Reply>;
 
@@ -221,6 +226,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
 
         Peer {
             id,
+            is_for_heartbeats: false,
             group: self.group,
             log: self.log.clone(),
             peers: self.peers.clone(),
@@ -236,6 +242,13 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
             acknowledged: self.acknowledged.entry(id).or_default().clone(),
             appends: self.appends.clone(),
             lazy: self.lazy.clone(),
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, id: u64, address: &Address) -> Peer<R, M> {
+        Peer {
+            is_for_heartbeats: true,
+            ..self.new_client(id, address).await
         }
     }
 }
@@ -279,6 +292,11 @@ fn report_loss<R: Runtime>(peers: &Peers<R>, node: u64) {
          copy of its data directory, or does its disk ignore fsync? Either can lose acknowledged writes; never \
          put a copy back, since a node whose disk is lost is rebuilt from the others"
     ));
+}
+
+/// Tells openraft that the follower lacks this entry. Followers give no hint where their log matches, so openraft searches.
+fn conflict<R: Runtime, P: Send + Sync + 'static>(log_id: LogId) -> AppendError<Types<R, P>> {
+    AppendError::Conflict { log_id, hint: None }
 }
 
 /// The error for an answer that cannot be decoded.
@@ -329,6 +347,7 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
         let peers = self.peers.clone();
         let node = self.id;
         let group = self.group;
+        let is_heartbeat = self.is_for_heartbeats;
         let acknowledged = self.acknowledged.clone();
         let pending_purge = self.pending_purge.clone();
         let sent = self.sent.clone();
@@ -375,7 +394,11 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
             // The message has a copy of the entries, so their memory is freed before the wait.
             drop(std::mem::take(&mut append.entries));
 
-            let timeout = append_timeout(message.len());
+            let timeout = if is_heartbeat {
+                HEARTBEAT_TIMEOUT.get()
+            } else {
+                append_timeout(message.len())
+            };
             // A linearizable read counts only the answers to appends that were sent after it began, hence the number.
             let sequence = confirmations.next_sequence();
             let answer = call(peers.clone(), node, message, timeout).await;
@@ -403,7 +426,7 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                     // A later vote for this very node is one that it has forgotten. It is replaced, or openraft would
                     // resume that leadership without an election.
                     let vote = vote_to_adopt::<R>(vote, append.vote.leader_id);
-                    Err(StreamAppendError::HigherVote(vote))
+                    Err(AppendError::HigherVote(vote))
                 }
                 AppendReply::Conflict => match append.prev {
                     Some(prev) if must_match => {
@@ -412,11 +435,11 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                         if let Some(peers) = &peers {
                             report_loss(peers, node);
                         }
-                        Err(StreamAppendError::Conflict(prev))
+                        Err(conflict(prev))
                     }
                     Some(prev) => {
                         sometimes!("replication: follower's log does not match");
-                        Err(StreamAppendError::Conflict(prev))
+                        Err(conflict(prev))
                     }
                     None => {
                         return Err(garbled(std::io::Error::other(
@@ -432,9 +455,9 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
     async fn ask_vote(
         &self,
         method: Method,
-        request: VoteRequest<T<R, M>>,
+        request: Candidacy,
     ) -> Result<VoteResponse<T<R, M>>, RPCError<T<R, M>>> {
-        let message = rpc::vote(self.group, method, &request);
+        let message = request.encode(self.group, method);
         let answer = call(self.peers.clone(), self.id, message, VOTE_TIMEOUT.get())
             .await
             .map_err(|error| failed(&error))?;
@@ -449,8 +472,8 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         &mut self,
         request: AppendEntriesRequest<T<R, M>>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<T<R, M>>, RPCError<T<R, M>>> {
-        Ok(self.append(request).await?.into())
+    ) -> AppendOutcome<T<R, M>> {
+        self.append(request).await
     }
 
     /// Sends openraft's appends to the follower, several at a time, and returns their answers in order.
@@ -460,10 +483,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         _: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<T<R, M>>, RPCError<T<R, M>>>>,
-            RPCError<T<R, M>>,
-        >,
+        Result<BoxStream<'s, Result<AppendResult<T<R, M>>, RPCError<T<R, M>>>>, RPCError<T<R, M>>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<T<R, M>>> + OptionalSend + Unpin + 'static,
@@ -514,9 +534,10 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
 
     async fn vote(
         &mut self,
-        mut request: VoteRequest<T<R, M>>,
+        request: VoteRequest<T<R, M>>,
         _: RPCOption,
     ) -> Result<VoteResponse<T<R, M>>, RPCError<T<R, M>>> {
+        let mut request = Candidacy::from(request);
         let candidate = request.vote.leader_id;
         if self.forgotten_terms.withholds(candidate) {
             let reason = "this node may have led in that term before";
@@ -524,7 +545,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         }
 
         // The withheld candidacy may have been for a transfer, which voters grant although they hear their leader.
-        request.leadership_transfer |= self.forgotten_terms.follows_skip(candidate);
+        request.is_transfer |= self.forgotten_terms.follows_skip(candidate);
 
         let mut answer = self.ask_vote(Method::Vote, request).await?;
         answer.vote = vote_to_adopt::<R>(answer.vote, candidate);
@@ -537,7 +558,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         request: VoteRequest<T<R, M>>,
         _: RPCOption,
     ) -> Result<VoteResponse<T<R, M>>, RPCError<T<R, M>>> {
-        let mut answer = self.ask_vote(Method::PreVote, request).await?;
+        let mut answer = self.ask_vote(Method::PreVote, request.into()).await?;
 
         // openraft ends a pre-vote at a refusal with a later vote, and adopts that vote as uncommitted. So a committed vote
         // stays later, and a leader that cannot be followed would end every pre-vote that it is the first to answer.

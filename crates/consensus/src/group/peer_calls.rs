@@ -14,7 +14,7 @@ use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_storage::{StateBatch, StorageError};
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteResponse};
 use tokio::sync::Mutex;
 
 use crate::Machine;
@@ -519,7 +519,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
                 .await
                 .map_err(to_refusal)?
             {
-                AppendEntriesResponse::Conflict => Ok(AppendReply::Conflict.encode()),
+                Err(AppendError::Conflict { .. }) => Ok(AppendReply::Conflict.encode()),
                 _ => Err(full),
             };
         }
@@ -599,17 +599,17 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     /// Encodes openraft's answer to an append that ends with `last`, and records a success as acknowledged.
     fn reply_to_append(
         &self,
-        answer: AppendEntriesResponse<Types<R, M::Reply>>,
+        answer: AppendResult<Types<R, M::Reply>>,
         vote: Vote,
         last: Option<LogId>,
     ) -> Result<Bytes, String> {
         let answer = match answer {
-            AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
+            Ok(_) => {
                 self.confirmed.add(vote.leader_id, last);
                 AppendReply::Done
             }
-            AppendEntriesResponse::Conflict => AppendReply::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => AppendReply::HigherVote(vote),
+            Err(AppendError::Conflict { .. }) => AppendReply::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
         };
         Ok(answer.encode())
     }
@@ -619,7 +619,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
     /// A replica that has just started may be an old copy. So it first asks the other nodes for the latest commit, its
     /// *floor*, if one has yet to answer. It refuses a candidate whose log ends before that.
     async fn vote(self, method: Method, body: Bytes) -> Result<Bytes, String> {
-        let request = rpc::read_vote::<R, M::Reply>(body).map_err(to_refusal)?;
+        let request = rpc::Candidacy::decode(body).map_err(to_refusal)?;
         let refusal = || {
             Ok(rpc::vote_answer(&VoteResponse::<Types<R, M::Reply>>::new(
                 self.current_vote(),
@@ -631,7 +631,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         self.ask_again(Some(request.vote.leader_id));
         self.floor.until_known().await;
 
-        if self.quiescence.has_leader() && !request.leadership_transfer {
+        if self.quiescence.has_leader() && !request.is_transfer {
             sometimes!("election: vote refused by a quiesced replica");
             // The leader of a quiesced group sends no heartbeats, but its node was heard of.
             return refusal();
@@ -643,6 +643,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             return refusal();
         }
 
+        let request = request.for_voter(self.log.tail().vote());
         let answer = match method {
             Method::PreVote => self.raft.pre_vote(request).await,
             _ => self.raft.vote(request).await,
@@ -944,7 +945,8 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
                 entries: Vec::new(),
                 leader_commit,
             };
-            self.raft.append_entries(commit).await.map_err(to_refusal)?;
+            // A conflict or a later vote is for the install to handle.
+            let _outcome = self.raft.append_entries(commit).await.map_err(to_refusal)?;
         }
 
         let meta = SnapshotMeta {

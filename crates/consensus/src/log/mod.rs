@@ -31,7 +31,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::metrics::LogMeter;
 use crate::scheduling::let_others_run;
-use crate::wire::vote_limit::VOTE_TIMEOUT;
+use crate::wire::rpc::VOTE_TIMEOUT;
 pub use disk_reserve::DiskReserve;
 pub(crate) use disk_reserve::StagedBytes;
 use group_log::GroupLog;

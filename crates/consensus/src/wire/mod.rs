@@ -2,6 +2,6 @@
 
 pub(crate) mod codec;
 pub(crate) mod rpc;
+pub(crate) mod supervised;
 pub(crate) mod trace;
 pub(crate) mod types;
-pub(crate) mod vote_limit;

@@ -4,7 +4,10 @@
 //! big-endian and of fixed width, log ids, votes and entries are as they are stored. A message is read whole or not at
 //! all.
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
+use mainstay_base::Knob;
 use mainstay_runtime::Runtime;
 use mainstay_storage::StorageError;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
@@ -13,6 +16,14 @@ use crate::wire::codec::{self, Input};
 use crate::wire::types::{LogEntry, LogId, Types, Vote};
 
 const VERSION: u8 = 1;
+
+/// The timeout of a request for a vote: a voter may have to wait for a sync that is under way, for another vote, and then for this
+/// one.
+pub(crate) const VOTE_TIMEOUT: Knob<Duration> = Knob::new(
+    "consensus wire vote limit: vote within",
+    Duration::from_secs(6),
+    &[Duration::from_secs(7)],
+);
 
 /// The kinds of calls between replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -237,32 +248,65 @@ impl AppendReply {
     }
 }
 
-/// Encodes a request for a vote or a pre-vote.
-pub(crate) fn vote<R: Runtime, P: Send + Sync + 'static>(
-    group: u32,
-    method: Method,
-    request: &VoteRequest<Types<R, P>>,
-) -> Bytes {
-    debug_assert!(
-        matches!(method, Method::Vote | Method::PreVote),
-        "{method:?} has other fields"
-    );
-
-    let mut out = head(group, method, 48);
-    codec::put_vote(&mut out, &request.vote);
-    codec::put_optional_log_id(&mut out, request.last_log_id.as_ref());
-    out.put_u8(request.leadership_transfer.into());
-    out.freeze()
+/// A request for a vote or a pre-vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Candidacy {
+    pub vote: Vote,
+    pub last_log_id: Option<LogId>,
+    /// Whether a leader has handed over to the candidate. Voters then grant the vote although they still hear their leader.
+    pub is_transfer: bool,
 }
 
-pub(crate) fn read_vote<R: Runtime, P: Send + Sync + 'static>(
-    body: Bytes,
-) -> Result<VoteRequest<Types<R, P>>, StorageError> {
-    let mut input = Input::raw(body, "vote call");
-    let mut request = VoteRequest::new(input.vote()?, input.optional_log_id()?);
-    request.leadership_transfer = input.flag()?;
-    input.end()?;
-    Ok(request)
+impl Candidacy {
+    pub fn encode(&self, group: u32, method: Method) -> Bytes {
+        debug_assert!(
+            matches!(method, Method::Vote | Method::PreVote),
+            "{method:?} has other fields"
+        );
+
+        let mut out = head(group, method, 48);
+        codec::put_vote(&mut out, &self.vote);
+        codec::put_optional_log_id(&mut out, self.last_log_id.as_ref());
+        out.put_u8(self.is_transfer.into());
+        out.freeze()
+    }
+
+    pub fn decode(body: Bytes) -> Result<Self, StorageError> {
+        let mut input = Input::raw(body, "vote call");
+        let candidacy = Self {
+            vote: input.vote()?,
+            last_log_id: input.optional_log_id()?,
+            is_transfer: input.flag()?,
+        };
+        input.end()?;
+        Ok(candidacy)
+    }
+
+    /// The request for the openraft of a voter that has the vote `held`.
+    ///
+    /// openraft lets a transfer override the lease only if it names the leader that the voter follows. The message does
+    /// not say which leader has handed over, so it counts as that one. A late transfer can thus cost an election, but
+    /// nothing more, since no read relies on a lease.
+    pub fn for_voter<R: Runtime, P: Send + Sync + 'static>(
+        self,
+        held: Option<Vote>,
+    ) -> VoteRequest<Types<R, P>> {
+        VoteRequest {
+            vote: self.vote,
+            last_log_id: self.last_log_id,
+            leadership_transfer_from: held.filter(|_| self.is_transfer),
+        }
+    }
+}
+
+impl<R: Runtime, P: Send + Sync + 'static> From<VoteRequest<Types<R, P>>> for Candidacy {
+    fn from(request: VoteRequest<Types<R, P>>) -> Self {
+        Self {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            is_transfer: request.leadership_transfer_from.is_some(),
+        }
+    }
 }
 
 pub(crate) fn vote_answer<R: Runtime, P: Send + Sync + 'static>(
@@ -432,10 +476,10 @@ mod tests {
             for answer in [AppendReply::Done, AppendReply::Conflict, AppendReply::HigherVote(vote)] {
                 prop_assert_eq!(AppendReply::decode(answer.encode()), Ok(answer));
             }
-            let request = VoteRequest::<C> { vote, last_log_id: prev, leadership_transfer: flag };
-            let (_, method, body) = read_head(super::vote(group, Method::PreVote, &request)).expect("is a call");
+            let request = Candidacy { vote, last_log_id: prev, is_transfer: flag };
+            let (_, method, body) = read_head(request.encode(group, Method::PreVote)).expect("is a call");
             prop_assert_eq!(method, Method::PreVote);
-            prop_assert_eq!(read_vote::<_, ()>(body), Ok(request));
+            prop_assert_eq!(Candidacy::decode(body), Ok(request));
             let answer = VoteResponse::<C> { vote, vote_granted: flag, last_log_id: prev };
             prop_assert_eq!(read_vote_answer::<_, ()>(vote_answer(&answer)), Ok(answer));
             let request = TransferLeaderRequest::<C>::new(vote, to, prev);
@@ -450,7 +494,7 @@ mod tests {
             let _ = read_head(bytes.clone());
             let _ = Append::decode(bytes.clone());
             let _ = AppendReply::decode(bytes.clone());
-            let _ = read_vote::<mainstay_runtime_tokio::TokioRuntime, ()>(bytes.clone());
+            let _ = Candidacy::decode(bytes.clone());
             let _ = read_vote_answer::<mainstay_runtime_tokio::TokioRuntime, ()>(bytes.clone());
             let _ = read_transfer::<mainstay_runtime_tokio::TokioRuntime, ()>(bytes);
         }

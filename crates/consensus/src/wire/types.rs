@@ -7,23 +7,25 @@ use std::marker::PhantomData;
 
 use bytes::Bytes;
 use mainstay_runtime::Runtime;
-use openraft::impls::{BoxedErrorSource, InlineBatch, ProgressResponder, leader_id_adv};
+use openraft::impls::{
+    BoxedErrorSource, ChangeMembers, InlineBatch, ProgressResponder, leader_id_adv,
+};
 use openraft::vote::RaftLeaderId;
 
+use crate::wire::supervised::Supervised;
 use crate::wire::trace::Trace;
-use crate::wire::vote_limit::LongVotes;
 
 /// A leadership: a term and a node. Two nodes can be candidates of one term, and the pair orders them.
 pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
-pub(crate) type Payload = openraft::EntryPayload<Command, u64, Address>;
+pub(crate) type Payload = openraft::EntryPayload<Command, Membership>;
 pub(crate) type LogEntry = openraft::Entry<CommittedLeaderId, Payload>;
 pub(crate) type Membership = openraft::Membership<u64, Address>;
-pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, Address>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, Address>;
-pub(crate) type Snapshot = openraft::Snapshot<CommittedLeaderId, u64, Address, Data>;
+pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
+pub(crate) type Snapshot = openraft::Snapshot<CommittedLeaderId, Membership, Data>;
 
 /// The bytes of a proposal, which only the state machine understands; and on the node that proposed it, its trace.
 #[derive(Clone, PartialEq, Eq)]
@@ -88,9 +90,11 @@ impl<Rt: Runtime, P: Send + Sync + 'static> openraft::RaftTypeConfig for Types<R
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<u64, Address>;
     type Payload = Payload;
     type Entry = LogEntry;
-    type AsyncRuntime = LongVotes<Rt>;
+    type AsyncRuntime = Supervised<Rt>;
     type Responder<T>
         = ProgressResponder<Self, T>
     where

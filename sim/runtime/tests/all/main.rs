@@ -3,3 +3,4 @@
 mod delays;
 mod same_seed_same_trace;
 mod tcp;
+mod watch;

@@ -1,50 +1,17 @@
-//! openraft's runtime: the node's own, but with longer timeouts for votes and heartbeats, and supervised tasks.
-//!
-//! openraft gives up a vote after its shortest election timeout, and a voter answers only when its vote is on the disk.
-//! That timeout is some hundred milliseconds here. If a disk needs as long for a sync, no vote ever arrives in time,
-//! and no group gets a leader. openraft has no setting for this limit alone, and the timeout must stay short because it
-//! is also the leader's lease. So openraft is configured with a duration that nothing else uses ([`VOTE_MARKER`]), and this
-//! runtime replaces a timeout of exactly that length by [`VOTE_TIMEOUT`].
-//!
-//! Likewise it gives up a heartbeat after the interval between two, so no read would be confirmed over a longer round
-//! trip ([`HEARTBEAT_MARKER`]).
+//! openraft's runtime: the node's own, but with supervised tasks. A panic in one of them ends the process, where it would
+//! otherwise stop one group silently.
 
 use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use mainstay_base::Knob;
 use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
 
-/// What openraft takes for its shortest election timeout. Since its ticks are off, it uses it only as the limit of
-/// votes and hand-overs.
-pub(crate) const VOTE_MARKER: Duration = Duration::from_millis(397);
-/// The timeout of a request for a vote: a voter may have to wait for a sync that is under way, for another vote, and then for this
-/// one.
-pub(crate) const VOTE_TIMEOUT: Knob<Duration> = Knob::new(
-    "consensus wire vote limit: vote within",
-    Duration::from_secs(6),
-    &[Duration::from_secs(7)],
-);
-
-/// What openraft takes for its heartbeat interval. Since its ticks are off, it uses it only as a time limit.
-pub(crate) const HEARTBEAT_MARKER: Duration = Duration::from_millis(199);
-/// The timeout of a heartbeat. The next one to that peer waits for it, and must come before the peer's election timeout.
-const HEARTBEAT_TIMEOUT: Knob<Duration> = Knob::near(
-    "consensus wire vote limit: heartbeat within",
-    Duration::from_millis(700),
-);
-
-const _: () = assert!(
-    VOTE_MARKER.as_millis() < VOTE_TIMEOUT.production().as_millis(),
-    "votes would get less time, not more"
-);
-
-/// The runtime `R`, with the two marker durations replaced by the real timeouts.
+/// The runtime `R`, whose tasks are all supervised.
 #[derive(Debug)]
-pub(crate) struct LongVotes<R>(R);
+pub(crate) struct Supervised<R>(R);
 
-impl<Rt: Runtime> AsyncRuntime for LongVotes<Rt> {
+impl<Rt: Runtime> AsyncRuntime for Supervised<Rt> {
     type JoinError = Rt::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = Rt::JoinHandle<T>;
     type Sleep = Rt::Sleep;
@@ -77,12 +44,7 @@ impl<Rt: Runtime> AsyncRuntime for LongVotes<Rt> {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        let limit = match duration {
-            VOTE_MARKER => VOTE_TIMEOUT.get(),
-            HEARTBEAT_MARKER => HEARTBEAT_TIMEOUT.get(),
-            other => other,
-        };
-        Rt::timeout(limit, future)
+        Rt::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
@@ -128,7 +90,7 @@ mod tests {
     use mainstay_runtime::AsyncRuntime;
     use mainstay_runtime_tokio::TokioRuntime;
 
-    use super::LongVotes;
+    use super::Supervised;
 
     /// Tells this test that it is the process that is to end.
     const CHILD: &str = "MAINSTAY_TEST_RAFT_PANIC";
@@ -137,7 +99,7 @@ mod tests {
     fn a_panic_in_a_raft_task_ends_the_process() {
         if std::env::var_os(CHILD).is_some() {
             return TokioRuntime::new(1).block_on(async {
-                drop(LongVotes::<TokioRuntime>::spawn(async {
+                drop(Supervised::<TokioRuntime>::spawn(async {
                     panic!("on purpose")
                 }));
                 TokioRuntime::sleep(Duration::from_secs(10)).await;
