@@ -52,6 +52,7 @@ pub use router::Router;
 pub use serve::{serve, serve_router};
 pub use status::{Refusal, UNAUTHORIZED, status_of};
 pub use switches::{Disabled, Switches};
+pub use transport::read_preface;
 
 use std::sync::Arc;
 use std::time::Duration;

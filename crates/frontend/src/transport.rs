@@ -10,29 +10,43 @@ const REFUSAL: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 39\r\nconnection: close\r\n\r\n\
     This port speaks gRPC over HTTP/2 only\n";
 
-/// Reads HTTP/2's preface, and returns a stream that begins with it again. Returns `None` if the client closes the
-/// connection first, or speaks another protocol; then it gets an HTTP/1.1 error.
-pub(crate) async fn expect_http2<T>(mut stream: T) -> io::Result<Option<PrefixedStream<T>>>
-where
-    T: AsyncRead + AsyncWrite + Unpin,
-{
+/// Reads until the client has sent the whole of HTTP/2's preface, or something else, or has closed the connection. Returns a
+/// stream that begins with those bytes again.
+///
+/// # Errors
+/// If the stream fails.
+pub async fn read_preface<T: AsyncRead + Unpin>(mut stream: T) -> io::Result<PrefixedStream<T>> {
     let mut first = vec![0; PREFACE.len()];
     let mut length = 0;
 
-    while length < PREFACE.len() {
-        let read = stream.read(&mut first[length..]).await?;
-        if read == 0 {
-            return Ok(None);
-        }
-
-        length += read;
-        if first[..length] != PREFACE[..length] {
-            stream.write_all(REFUSAL).await?;
-            stream.shutdown().await?;
-            return Ok(None);
+    while length < PREFACE.len() && PREFACE.starts_with(&first[..length]) {
+        match stream.read(&mut first[length..]).await? {
+            0 => break,
+            read => length += read,
         }
     }
-    Ok(Some(PrefixedStream::new(first, stream)))
+
+    first.truncate(length);
+    Ok(PrefixedStream::new(first, stream))
+}
+
+/// Reads HTTP/2's preface, and returns a stream that begins with it again. Returns `None` if the client closes the
+/// connection first, or speaks another protocol; then it gets an HTTP/1.1 error.
+pub(crate) async fn expect_http2<T>(stream: T) -> io::Result<Option<PrefixedStream<T>>>
+where
+    T: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut stream = read_preface(stream).await?;
+    if stream.first() == PREFACE {
+        return Ok(Some(stream));
+    }
+
+    let speaks_another_protocol = !PREFACE.starts_with(stream.first());
+    if speaks_another_protocol {
+        stream.write_all(REFUSAL).await?;
+        stream.shutdown().await?;
+    }
+    Ok(None)
 }
 
 #[cfg(test)]

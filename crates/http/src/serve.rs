@@ -23,6 +23,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use mainstay_base::sync::lock;
+use mainstay_frontend::read_preface;
 use mainstay_tls::{Port, Stream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -203,15 +204,21 @@ async fn serve_connection<F, A, T>(
     T: Body<Data = Bytes> + Send + Unpin + 'static,
     T::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    // The client's certificate is known only after the TLS handshake.
-    tokio::select! {
+    let opening = async {
+        // The client's certificate is known only after the TLS handshake.
+        stream.handshake().await.ok()?;
+        // hyper takes the first line of HTTP/2's preface for a bad request, unless the rest comes in the same read.
+        read_preface(stream).await.ok()
+    };
+    let opened = tokio::select! {
         biased;
-        () = stop_requested(&mut stopped) => return,
-        () = activity.idle_or_evicted(IDLE_TIMEOUT) => return,
-        handshake = stream.handshake() => if handshake.is_err() { return },
-    }
+        () = stop_requested(&mut stopped) => None,
+        () = activity.idle_or_evicted(IDLE_TIMEOUT) => None,
+        opened = opening => opened,
+    };
+    let Some(stream) = opened else { return };
 
-    let certificate = stream.certificate();
+    let certificate = stream.get_ref().certificate();
 
     let mut builder = Builder::new(TokioExecutor::new());
     // `activity` measures idle time, since the library's timeouts begin only with the first bytes.
@@ -453,6 +460,25 @@ mod tests {
             .expect("it answers")
             .unwrap();
         String::from_utf8_lossy(&answer[..read]).into_owned()
+    }
+
+    #[tokio::test]
+    async fn the_preface_of_http2_may_arrive_in_parts() {
+        const SETTINGS_FRAME: u8 = 4;
+        let opening = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+        let address = port(8).await;
+
+        for cut in 1..=24 {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream.set_nodelay(true).unwrap();
+            stream.write_all(&opening[..cut]).await.unwrap();
+            sleep(Duration::from_millis(10)).await;
+            stream.write_all(&opening[cut..]).await.unwrap();
+
+            let mut frame_header = [0; 9];
+            stream.read_exact(&mut frame_header).await.unwrap();
+            assert_eq!(frame_header[3], SETTINGS_FRAME, "cut after {cut} bytes");
+        }
     }
 
     #[tokio::test]
