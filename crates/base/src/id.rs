@@ -60,6 +60,18 @@ impl RunId {
         Self::of_version(7, (millis << MILLIS_AT) | (bits & ((1 << MILLIS_AT) - 1)))
     }
 
+    /// The time at which this id was drawn. `None` unless it is a UUID of version 7.
+    pub fn time(self) -> Option<Timestamp> {
+        if (self.0 >> 76) & 0xf != 7 {
+            return None;
+        }
+
+        let millis = i64::try_from(self.0 >> MILLIS_AT).ok()?;
+        millis
+            .checked_mul(NANOS_PER_MILLI)
+            .map(Timestamp::from_nanos)
+    }
+
     /// Sets the four version bits and the two variant bits of a UUID, as RFC 9562 places them.
     const fn of_version(version: u128, bits: u128) -> Self {
         let versioned = (bits & !(0xf << 76)) | (version << 76);

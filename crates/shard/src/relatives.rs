@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use mainstay_api::close_rules::{self, RETENTION_PREFIX};
 use mainstay_api::record::{ExecutionRecord, NamespaceRecord, RunDetails, RunRecord};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
-use mainstay_base::{RunId, Slot};
+use mainstay_base::{RunId, Slot, Timestamp};
 use mainstay_engine::close_rules::shortest_retention_ns;
 use mainstay_engine::{self as engine, EntityKey, MessageId, details_row, shard_ns};
 use mainstay_storage::StorageError;
@@ -131,17 +131,8 @@ pub(crate) fn start_of_expired(
     }
 
     let latest_start_ns = end_ns.saturating_sub(shortest_retention_ns(&namespace));
-    Ok(time_in_id(run).filter(|start_ns| *start_ns <= latest_start_ns))
-}
-
-/// The time at which a run id was drawn, in nanoseconds. `None` unless it is a UUID of version 7.
-fn time_in_id(run: RunId) -> Option<i64> {
-    // RFC 9562: the first 48 bits are milliseconds, and the next four are the version.
-    let bits = u128::from_be_bytes(run.to_bytes());
-    if (bits >> 76) & 0xf != 7 {
-        return None;
-    }
-    i64::try_from(bits >> 80).ok()?.checked_mul(1_000_000)
+    let start_ns = run.time().map(Timestamp::as_nanos);
+    Ok(start_ns.filter(|start_ns| *start_ns <= latest_start_ns))
 }
 
 /// When a run has closed, by its shard's clock. For an open run that is later than any other time.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use mainstay_api::record::VisibilityRecord;
-use mainstay_base::{Knob, sometimes};
+use mainstay_base::{Knob, RunId, sometimes};
 use mainstay_runtime::try_join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,23 +27,15 @@ fn fingerprint(run_id: &[u8]) -> [u8; 4] {
     (xxh3_64(run_id) as u32).to_be_bytes()
 }
 
-/// The time in a run id, in nanoseconds since 1970. `None` unless it is a UUID of version 7.
-fn start_ns(run_id: &str) -> Option<i64> {
-    let millis = run_id.get(..15)?.strip_suffix("-7")?.replace('-', "");
-    i64::from_str_radix(&millis, 16)
-        .ok()?
-        .checked_mul(1_000_000)
-}
-
 /// Orders the days by how likely it is that a run closed on them. `days` come newest first.
 fn days_to_search(mut days: Vec<String>, run_id: &str) -> Vec<String> {
-    let Some(start_ns) = start_ns(run_id) else {
+    let Some(start) = run_id.parse().ok().and_then(RunId::time) else {
         return days;
     };
 
     // The search goes forward from the day in the id, and then backward. No day is left out, since the id of a child
     // or of a migrated run is dated by another clock than its close, and that clock may have been far ahead.
-    let start_day = day_of(start_ns);
+    let start_day = day_of(start.as_nanos());
     let since_start = days.partition_point(|day| *day >= start_day);
     days[..since_start].reverse();
     days
