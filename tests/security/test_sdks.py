@@ -59,6 +59,23 @@ async def test_the_temporal_command(ways: dict[str, tuple[Way, Way]], credential
         assert json.loads(await work.output(TEMPORAL, *words, way=for_client))["result"] == "Hello, Ada!"
 
 
+async def test_the_typescript_lines_work_for_an_ip_address(site: Site, sdks: dict[str, work.Python | work.Program | str]) -> None:
+    if isinstance(sdks["typescript"], str):
+        pytest.skip(sdks["typescript"])
+    way = site.way("default:read")
+    address = "127.0.0.1:" + way.address.rpartition(":")[2]
+    lines = shown(address, "--dir", site.certs)["connect"]["typescript"].replace("API_KEY", way.key)
+    assert address in lines
+
+    program = f"""
+        import {{ readFileSync }} from 'node:fs';
+        import {{ createRequire }} from 'node:module';
+        const {{ Client, Connection }} = createRequire({str(work.TESTS / "typescript/package.json")!r})('@temporalio/client');
+        {lines}.workflow.count("WorkflowType = 'Nowhere'").then((found) => console.log(found.count));
+    """
+    assert await work.output("node", "--input-type=module", "--eval", program, way=way) == "0\n"
+
+
 async def test_the_lines_that_are_shown_work_as_they_are(site: Site) -> None:
     """Python's is evaluated, and that of `temporal` is run in a shell."""
     way = site.way("default:read")

@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 
 use crate::client::profile::{Environment, Profile};
 use crate::client::{ConnectFlags, LOCAL, LOCAL_NAMESPACE, Target};
+use crate::commands::certs::sdk::typescript_tls;
 use crate::commands::cluster::status;
 
 /// Stands for the file of a private CA whose path is not known.
@@ -144,11 +145,11 @@ impl TlsOptions {
         }
     }
 
-    fn public_ca() -> Self {
+    fn public_ca(address: &str) -> Self {
         Self {
             java: "setEnableHttps(true)".into(),
             python: "True".into(),
-            typescript: "true".into(),
+            typescript: typescript_tls(address, Vec::new()),
             net: "new()".into(),
             ruby: "true".into(),
             ..Self::default()
@@ -156,7 +157,7 @@ impl TlsOptions {
     }
 
     /// Each SDK's code for trusting the CA whose certificate is in the file `path`.
-    fn private_ca(path: &str) -> Self {
+    fn private_ca(address: &str, path: &str) -> Self {
         Self {
             shell: format!(
                 " TEMPORAL_TLS_SERVER_CA_CERT_PATH='{}'",
@@ -171,7 +172,10 @@ impl TlsOptions {
                 "setSslContext(GrpcSslContexts.forClient().trustManager(new File({path:?})).build())"
             ),
             python: format!("TLSConfig(server_root_ca_cert=Path({path:?}).read_bytes())"),
-            typescript: format!("{{ serverRootCACertificate: readFileSync({path:?}) }}"),
+            typescript: typescript_tls(
+                address,
+                vec![format!("serverRootCACertificate: readFileSync({path:?})")],
+            ),
             net: format!("new() {{ ServerRootCACert = File.ReadAllBytes({path:?}) }}"),
             ruby: format!(
                 "Temporalio::Client::Connection::TLSOptions.new(server_root_ca_cert: File.read({path:?}))"
@@ -193,8 +197,8 @@ fn for_server(address: &str, has_tls: bool, ca: Option<&str>, namespace: &str) -
         ruby,
     } = match ca {
         _ if !has_tls => TlsOptions::off(),
-        Some(path) => TlsOptions::private_ca(path),
-        None => TlsOptions::public_ca(),
+        Some(path) => TlsOptions::private_ca(address, path),
+        None => TlsOptions::public_ca(address),
     };
 
     let note = match ca {
@@ -225,6 +229,18 @@ fn for_server(address: &str, has_tls: bool, ca: Option<&str>, namespace: &str) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn typescript_gets_a_server_name_for_an_ip_address_with_tls() {
+        let has_name = |address, has_tls, ca| {
+            for_server(address, has_tls, ca, "billing").contains("serverNameOverride")
+        };
+
+        assert!(has_name("10.0.0.1:7233", true, Some("ca.crt")));
+        assert!(has_name("[::1]:7233", true, None));
+        assert!(!has_name("a.example:7233", true, Some("ca.crt")));
+        assert!(!has_name("10.0.0.1:7233", false, None));
+    }
 
     #[test]
     fn every_line_knows_whether_there_is_tls() {

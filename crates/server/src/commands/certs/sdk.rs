@@ -1,5 +1,6 @@
 //! Code snippets that connect each SDK to a server with TLS.
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 /// The settings with which a client connects.
@@ -154,24 +155,35 @@ fn go(connection: &Connection<'_>, namespace: &str) -> String {
     )
 }
 
+/// The value of `tls` for a TypeScript client of `address`, with these options.
+pub fn typescript_tls(address: &str, mut options: Vec<String>) -> String {
+    // Node.js refuses an IP address as the name of a server. Each certificate of `mainstay certs` is also for localhost.
+    if address.parse::<SocketAddr>().is_ok() {
+        options
+            .push(r#"serverNameOverride: "localhost" /* a host name of the certificate */"#.into());
+    }
+
+    if options.is_empty() {
+        "true".to_owned()
+    } else {
+        format!("{{ {} }}", options.join(", "))
+    }
+}
+
 /// TypeScript code that opens this connection.
 fn typescript(connection: &Connection<'_>, namespace: &str) -> String {
     let Paths { ca, pair } = Paths::of(connection);
 
-    let mut tls: Vec<String> = ca
+    let mut options: Vec<String> = ca
         .iter()
         .map(|ca| format!("serverRootCACertificate: readFileSync({ca:?})"))
         .collect();
     if let Some((certificate, key)) = &pair {
-        tls.push(format!(
+        options.push(format!(
             "clientCertPair: {{ crt: readFileSync({certificate:?}), key: readFileSync({key:?}) }}"
         ));
     }
-    let tls = if tls.is_empty() {
-        "true".to_owned()
-    } else {
-        format!("{{ {} }}", tls.join(", "))
-    };
+    let tls = typescript_tls(connection.address, options);
 
     let key = connection
         .key
