@@ -1,8 +1,8 @@
 //! Tracks which appends the followers have acknowledged, in the order of sending. A linearizable read needs a quorum of
 //! acknowledgements for appends that were sent after it began.
 //!
-//! openraft's own record does not suffice. It credits an answer to every append in flight with the same last entry, so also to an
-//! empty one that was sent later, perhaps after the follower had voted for another leader.
+//! openraft keeps such a record too, by the times of sending. This one is a second guard that needs no clock: a mistake in the first
+//! would give stale reads and no other sign.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -190,6 +191,8 @@ pub(crate) struct Peer<R: Runtime, M: Machine> {
     id: u64,
     /// Whether openraft sends heartbeats through this client, and nothing else.
     is_for_heartbeats: bool,
+    /// Whether the last append got no answer. Then the next one goes alone, as a probe.
+    is_failing: AtomicBool,
     group: u32,
     log: Arc<GroupLog>,
     peers: Option<Peers<R>>,
@@ -227,6 +230,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
         Peer {
             id,
             is_for_heartbeats: false,
+            is_failing: AtomicBool::new(false),
             group: self.group,
             log: self.log.clone(),
             peers: self.peers.clone(),
@@ -307,6 +311,13 @@ fn garbled<R: Runtime, P: Send + Sync + 'static>(
 }
 
 impl<R: Runtime, M: Machine> Peer<R, M> {
+    /// Whether a call to this peer would be sent.
+    fn has_route(&self) -> bool {
+        self.peers
+            .as_ref()
+            .is_some_and(|peers| peers.has_route(self.id))
+    }
+
     /// Prepares an append for sending. Returns the memory reserved for it if it is large, waiting for that if need be.
     ///
     /// In place of a large entry, openraft gets a placeholder from the log. This replaces it by the entry from disk.
@@ -323,10 +334,7 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                 .await;
         };
 
-        let has_route = self
-            .peers
-            .as_ref()
-            .is_some_and(|peers| peers.has_route(self.id));
+        let has_route = self.has_route();
         let (_, bytes) = self.log.tail().large.next(id.index).filter(|_| has_route)?;
         let memory = self.appends.reserve_if_large(self.id, bytes).await;
 
@@ -490,6 +498,19 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
     {
         let peer = &*self;
 
+        // openraft reads the log for each append that it is asked for, and begins anew after each failure. So nothing is read
+        // for a follower that is down, and only one append at a time for one that has failed.
+        if !peer.has_route() {
+            sometimes!(
+                !peer.is_for_heartbeats,
+                "replication: log not read for a follower that is down"
+            );
+            let down = PeerError::Unreachable(format!("node {} is down", peer.id));
+            return Box::pin(async move { Err(failed(&down)) });
+        }
+        let is_probe = peer.is_failing.load(Ordering::Relaxed);
+        let input = input.take(if is_probe { 1 } else { usize::MAX });
+
         // After a follower has lost entries and got a snapshot, openraft's old stream asks for purged entries without end.
         // Ending it makes openraft go on behind the snapshot. A heartbeat may look the same, and is the last of its stream.
         let input = Box::pin(stream::unfold(
@@ -528,7 +549,10 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
 
         // The memory stays reserved until the append is answered.
         let send = move |(memory, request)| peer.append(request).inspect(move |_| drop(memory));
-        let answers = input.map(send).buffered(PIPELINE.get());
+        let answers = input
+            .map(send)
+            .buffered(PIPELINE.get())
+            .inspect(|answer| peer.is_failing.store(answer.is_err(), Ordering::Relaxed));
         Box::pin(async move { Ok(Box::pin(answers) as BoxStream<'s, _>) })
     }
 

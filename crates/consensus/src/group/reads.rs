@@ -6,7 +6,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use mainstay_base::sometimes;
 use mainstay_base::sync::lock;
 use mainstay_runtime::Runtime;
 use openraft::errors::{Fatal, LinearizableReadError, RaftError};
@@ -94,13 +93,12 @@ async fn round<R: Runtime, M: Machine>(group: &Group<R, M>) -> Result<(), Error>
     } = &*group.0;
     let began = confirmations.next_sequence();
 
-    // openraft may take the answer to an earlier append as confirmation, so its word is checked. See `confirmations`.
+    // openraft's word is checked against the order of the appends. See `confirmations`.
     loop {
         let term = ensure_linearizable(&group.0).await?;
         if confirmations.has_quorum(&group.voter_sets(), *node, term, began) {
             return Ok(());
         }
-        sometimes!("read index: repeated, since an earlier append's answer had confirmed it");
     }
 }
 

@@ -1,7 +1,7 @@
 //! One timer for all groups of a node: it sends the heartbeats of the groups that the node leads, and begins an
 //! election where a leader is not heard of any more.
 //!
-//! openraft's own ticks would wake every group two dozen times a second, on leaders and followers alike. Here one loop
+//! openraft's own timers would wake every group several times a second, on leaders and followers alike. Here one loop
 //! looks at all groups and wakes only those in which something is due. It passes over quiesced groups.
 //!
 //! When a process ends, its connections close and its address refuses new ones. A follower that sees this of its
