@@ -17,7 +17,7 @@ use crate::{Migration, Result};
 
 impl Server {
     /// The attributes of the first event of a run that passes `filter`. `None` if there is no such run or event.
-    async fn first_event(
+    pub(crate) async fn first_event(
         &self,
         run: &WorkflowExecution,
         filter: HistoryEventFilterType,

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mainstay_api::log::{MissedRun, import_copy::Change};
 use mainstay_api::temporal::common::v1::WorkflowExecution;
+use mainstay_api::temporal::enums::v1::HistoryEventFilterType;
 use mainstay_api::temporal::history::v1::history_event::Attributes as A;
 use mainstay_api::time::time_ns;
 use mainstay_base::limits::IMPORT_SIZE_MAX;
@@ -193,7 +194,9 @@ impl Migration {
                 && let Some(copy) = self.target.describe(&predecessor.id).await?
             {
                 // A copy that has closed at the source leads nowhere. Any other gets its successor at the target.
-                return Ok(has_closed_alike(predecessor, &copy).then_some(copied));
+                let leads_nowhere = has_closed_alike(predecessor, &copy)
+                    && !self.has_other_successor(&copy, run).await?;
+                return Ok(leads_nowhere.then_some(copied));
             }
 
             if time_ns(run.info.start_time.as_ref()) <= stopped_ns {
@@ -205,6 +208,28 @@ impl Migration {
             earliest = predecessor;
         }
         Ok(None)
+    }
+
+    /// Whether a closed run of the target is followed by another run than the source's `successor`.
+    ///
+    /// After the cutover both sides time a run out at the same deadline. Within one cluster the two can get the very same close
+    /// time, and the target's then looks like a copy of the source's.
+    async fn has_other_successor(&self, copy: &Run, successor: &Run) -> Result<bool> {
+        if time_ns(copy.info.close_time.as_ref()) <= lock(&self.record).stopped_ns {
+            return Ok(false);
+        }
+
+        let close_event = self
+            .target
+            .first_event(&copy.id, HistoryEventFilterType::CloseEvent)
+            .await?;
+        // Clients that do not ask for more are shown a timeout with a successor as continue-as-new.
+        let next_run_id = match close_event {
+            Some(A::WorkflowExecutionTimedOutEventAttributes(a)) => a.new_execution_run_id,
+            Some(A::WorkflowExecutionContinuedAsNewEventAttributes(a)) => a.new_execution_run_id,
+            _ => return Ok(false),
+        };
+        Ok(!next_run_id.is_empty() && next_run_id != successor.id.run_id)
     }
 
     /// The run that this one continues, if the source still has it.
