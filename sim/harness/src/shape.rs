@@ -425,6 +425,15 @@ impl Shape {
         settings
     }
 
+    /// How long the network may hold up the tenant that makes the most calls one after the other.
+    #[must_use]
+    pub fn serial_calls_time(&self) -> Duration {
+        // A call crosses the network about six times: to its node, to the leader, to a follower, and back. A packet takes half
+        // of the longest latency on average.
+        let calls = self.tenants.iter().map(Tenant::serial_calls).max();
+        3 * self.latency * calls.unwrap_or(0)
+    }
+
     /// How long what was dated by a clock that was ahead may wait for its time.
     #[must_use]
     pub fn ahead(&self) -> Duration {

@@ -1,6 +1,7 @@
 //! Reads a group's commands for the continuous backup, as long as the log still has them.
 
 use bytes::{Bytes, BytesMut};
+use mainstay_base::measure;
 use mainstay_runtime::Runtime;
 use mainstay_storage::StorageError;
 
@@ -71,6 +72,7 @@ fn read(log: &GroupLog, after: Option<u64>, upto: u64) -> Result<Option<LogPart>
         }
     }
 
+    measure!("log part", out.len());
     Ok(Some(LogPart {
         upto: next.saturating_sub(1),
         commands: out.freeze(),

@@ -14,7 +14,7 @@ use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use serde_json::{Value, json};
 use tonic::{Code, Request, Status};
 
-use crate::client::faulty_source::{FaultySource, SourceFaults};
+use crate::client::faulty_source::{DENIAL, FaultySource, SourceFaults};
 use crate::client::namespace::Namespace;
 use crate::client::temporal::Temporal;
 use crate::client::{Client, is_calm_since, passing};
@@ -164,6 +164,8 @@ pub(crate) async fn migrate(
             Ok(report) if report.blockers.listed.iter().all(is_expected) => {
                 return Ok(report.clone());
             }
+            // No fault of the cluster makes the source deny a call.
+            Ok(report) if report.blockers.listed.iter().any(is_denial) => false,
             // The servers' clocks may be ahead.
             Ok(_) => ending.contains("it still uses the source") || !is_calm_since(began),
             Err(error) => is_transient(error, began, was_killed),
@@ -201,6 +203,11 @@ fn is_expected(blocker: &Finding, step: Step, faults: &SourceFaults) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether a blocker says that the source has denied a call.
+fn is_denial(blocker: &Finding) -> bool {
+    blocker.problem.contains(DENIAL)
 }
 
 /// Whether a fault of the cluster, or a late call of a killed process, explains why a process has failed.

@@ -116,7 +116,7 @@ impl Measurements {
             (
                 "all reads of the log",
                 of("log read").sum,
-                Some(2 * (of("append").sum + entry.sum)),
+                Some(2 * (of("append").sum + of("log part").sum + entry.sum)),
             ),
             (
                 "a log at rest",

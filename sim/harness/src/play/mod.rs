@@ -651,7 +651,9 @@ async fn go_on_in_another(
 async fn patiently<T>(shape: &Shape, work: impl Future<Output = T>) -> Option<T> {
     let (work, patience) = (
         pin!(work),
-        pin!(SimRuntime::sleep(PATIENCE + shape.ahead())),
+        pin!(SimRuntime::sleep(
+            PATIENCE + shape.ahead() + shape.serial_calls_time()
+        )),
     );
     if let Either::Left((done, _)) = select(work, patience).await {
         return Some(done);

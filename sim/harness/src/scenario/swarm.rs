@@ -250,6 +250,10 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
+        // A real one also holds 32 times the rows that may wait for their write-back, and so does this one with the second
+        // alternative, 32 KiB.
+        let dirty_bytes = "write-back: dirty bytes".into();
+        shape.chosen_knobs.entry(dirty_bytes).or_insert(1);
     }
     shape.faults.sort_by_key(|fault| fault.at);
     shape

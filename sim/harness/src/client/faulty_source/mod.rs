@@ -25,6 +25,8 @@ pub use faults::{SourceFaults, Stage};
 use lists::Lists;
 pub(crate) use old_version::EXTENDED_INFO_SINCE;
 
+/// The message with which a call is denied, as Temporal has it.
+pub(crate) const DENIAL: &str = "Request unauthorized.";
 const LIST: &str = "/temporal.api.workflowservice.v1.WorkflowService/ListWorkflowExecutions";
 
 /// The proxy. It outlives the command's processes.
@@ -134,7 +136,7 @@ impl FaultySource {
         {
             sometimes!("faulty source: a call is denied");
             state.denials += 1;
-            return Err(Status::permission_denied("Request unauthorized."));
+            return Err(Status::permission_denied(DENIAL));
         }
 
         let second = trace::now().as_secs();

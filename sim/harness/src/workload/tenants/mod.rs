@@ -510,6 +510,16 @@ impl Tenant {
         }
     }
 
+    /// About how many calls it may make one after the other, if those take minutes on a slow network. With the smallest knobs a
+    /// migration reads one row and one run at a time, in each of up to seven steps.
+    #[must_use]
+    pub fn serial_calls(&self) -> u32 {
+        match self.kind {
+            Kind::Migration(_) => 3_000,
+            _ => 0,
+        }
+    }
+
     /// Whether its commands may exceed the reserve that a full disk has in the simulator.
     #[must_use]
     pub fn writes_megabytes(&self) -> bool {
