@@ -135,11 +135,12 @@ impl Profile {
         }
     }
 
-    fn optimisation(self) -> &'static str {
+    fn optimisation(self) -> &'static [&'static str] {
         match self {
-            Self::Dev => "-O1",
-            Self::Release => "-O2",
-            Self::Check => "-O0",
+            Self::Dev => &["-O1"],
+            // GCC would guess the target of a virtual call and inline it, which makes live code refer to the [`UNUSED`] files.
+            Self::Release => &["-O2", "-fno-devirtualize-speculatively"],
+            Self::Check => &["-O0"],
         }
     }
 
@@ -308,7 +309,7 @@ impl Sources {
             &version,
             self.flags(),
             FILES_IN_ONE,
-            self.profile.optimisation(),
+            self.profile.optimisation().join(" "),
             self.profile.omitted(self.target),
         )
             .hash(&mut hasher);
@@ -431,7 +432,7 @@ fn compile(sources: &Sources, compiler: &[String], file: &Path) -> Result<(), Fa
     let mut command = Command::new(compiler);
     command
         .args(first)
-        .arg(sources.profile.optimisation())
+        .args(sources.profile.optimisation())
         .args(sources.flags())
         .arg(format!("-I{}", sources.lz4.join("liblz4/lib").display()))
         .args(
