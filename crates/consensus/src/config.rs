@@ -100,8 +100,7 @@ impl Config {
     pub(crate) fn for_openraft(&self, group: u32) -> Result<openraft::Config, Error> {
         let config = openraft::Config {
             cluster_name: format!("group {group}"),
-            // After these two openraft only warns of a heartbeat or a vote without an answer. `group/network.rs` has
-            // the timeouts.
+            // openraft gives up no heartbeat and no vote after these two. `group/network.rs` has those timeouts.
             heartbeat_interval: millis(self.heartbeat),
             election_timeout_min: millis(self.election.0),
             // This is the leader's lease.

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_runtime::Runtime;
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
 use openraft::raft::ClientWriteResponse;
+use openraft::{ChangeMembers, Precondition};
 
-use crate::wire::types::{Address, Types};
+use crate::wire::types::{Address, LogId, Membership, Payload, Types};
 use crate::{Error, Group, Leadership, Machine};
 
 /// openraft's result of a membership change.
@@ -205,10 +205,13 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         if old_address.is_some_and(|old_address| old_address != address) {
             // `add_learner` would leave a member as it is.
             let moved = ChangeMembers::SetNodes(BTreeMap::from([(node, Address(address))]));
-            return self.change_outcome(self.0.raft.change_membership(moved, true).await);
+            return self
+                .change_outcome(self.0.raft.change_membership(moved, true).await)
+                .map(drop);
         }
 
         self.change_outcome(self.0.raft.add_learner(node, Address(address), false).await)
+            .map(drop)
     }
 
     /// Makes these members, and no others, the voters. Voters that are not among them leave the group; others must be
@@ -218,7 +221,49 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// As [`Group::propose`]; [`Error::Members`] if one of them is no member or another change is under way.
     pub async fn change_voters(&self, voters: BTreeSet<u64>) -> Result<(), Error> {
         self.wake().await?;
-        self.change_outcome(self.0.raft.change_membership(voters, false).await)
+
+        // openraft leaves the joint configuration out where the majorities of both sets overlap. Then the old voters would not
+        // have to hear of the change, and our own mechanisms count on that.
+        let joint_id = self.enter_joint_configuration(&voters).await?;
+        let unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: joint_id,
+        };
+        let raft = &self.0.raft;
+        self.change_outcome(raft.change_membership_if(voters, false, [unchanged]).await)
+            .map(drop)
+    }
+
+    /// Commits a joint configuration of the present voters and `target`, unless there is one already or nothing changes.
+    /// Returns the id of the entry that has the membership then.
+    async fn enter_joint_configuration(
+        &self,
+        target: &BTreeSet<u64>,
+    ) -> Result<Option<LogId>, Error> {
+        let metrics = self.0.raft.server_metrics();
+        let stored = metrics.borrow_watched().membership_config.clone();
+        let present = stored.membership();
+        let voters = match &present.get_joint_config()[..] {
+            [voters] if voters != target => voters.clone(),
+            _ => return Ok(*stored.log_id()),
+        };
+
+        let addresses: BTreeMap<u64, Address> = present
+            .nodes()
+            .map(|(id, address)| (*id, address.clone()))
+            .collect();
+        let joint = Membership::new(vec![voters, target.clone()], addresses)
+            .map_err(|error| Error::Members(error.to_string()))?;
+
+        // The metrics may lag, and a membership that was made from them must not replace a later one.
+        let unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: *stored.log_id(),
+        };
+        let raft = &self.0.raft;
+        self.change_outcome(
+            raft.append_membership(joint, Payload::Blank, [unchanged])
+                .await,
+        )
+        .map(Some)
     }
 
     /// Removes learners from the group.
@@ -233,12 +278,13 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 .change_membership(ChangeMembers::RemoveNodes(nodes), false)
                 .await,
         )
+        .map(drop)
     }
 
-    /// Translates openraft's result of a membership change.
-    fn change_outcome(&self, result: ChangeResult<Types<R, M::Reply>>) -> Result<(), Error> {
+    /// Translates openraft's result of a membership change. Returns the id of its last entry.
+    fn change_outcome(&self, result: ChangeResult<Types<R, M::Reply>>) -> Result<LogId, Error> {
         match result {
-            Ok(_) => Ok(()),
+            Ok(response) => Ok(response.log_id),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 Err(Error::NotLeader {
                     leader: to.leader_id,

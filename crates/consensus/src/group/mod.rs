@@ -33,6 +33,7 @@ use mainstay_storage::StorageError;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
+use openraft::metrics::RaftServerMetrics;
 use openraft::{Membership, Raft, RaftMetrics};
 use tokio::sync::{Mutex, Semaphore};
 
@@ -683,13 +684,12 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
 
     let mut last_leader = None;
     loop {
+        let handled;
         // The group is held only within this block, so that the wait below does not keep it alive.
         {
             let Some(group) = group.upgrade() else { return };
-            let (current_leader, config) = {
-                let metrics = receiver.borrow_watched();
-                (metrics.current_leader, metrics.membership_config.clone())
-            };
+            handled = without_contact(&receiver.borrow_watched());
+            let current_leader = handled.current_leader;
             if current_leader.is_some() && current_leader != last_leader {
                 sometimes!(
                     current_leader == Some(group.node),
@@ -701,7 +701,7 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
 
             group.quiescence.wake();
             if let Some(peers) = &group.peers {
-                learn_addresses(peers, config.membership());
+                learn_addresses(peers, handled.membership_config.membership());
             }
             group.changes.notify();
         }
@@ -713,8 +713,9 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
             return;
         };
         let work = select2(quarantine.begun(), forgotten_terms.next_withheld());
-        match select2(receiver.changed(), work).await {
-            Select2::First(Ok(())) => {}
+        let changed = receiver.wait_until(move |metrics| without_contact(metrics) != handled);
+        match select2(changed, work).await {
+            Select2::First(Ok(_)) => {}
             Select2::First(Err(_)) => return,
             Select2::Second(Select2::First(())) => {
                 R::spawn_supervised("replica rebuild", rebuild::run(group.clone()))
@@ -724,6 +725,16 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
                 R::spawn_supervised("term skip", standing);
             }
         }
+    }
+}
+
+/// openraft's report without the time at which the leader was last heard. That changes with each append, which is no news.
+fn without_contact<C: openraft::RaftTypeConfig>(
+    metrics: &RaftServerMetrics<C>,
+) -> RaftServerMetrics<C> {
+    RaftServerMetrics {
+        last_leader_contact: None,
+        ..metrics.clone()
     }
 }
 

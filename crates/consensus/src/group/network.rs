@@ -511,8 +511,8 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         let is_probe = peer.is_failing.load(Ordering::Relaxed);
         let input = input.take(if is_probe { 1 } else { usize::MAX });
 
-        // After a follower has lost entries and got a snapshot, openraft's old stream asks for purged entries without end.
-        // Ending it makes openraft go on behind the snapshot. A heartbeat may look the same, and is the last of its stream.
+        // A stream whose next entries are purged would ask for them without end, so it is ended. A heartbeat may look the
+        // same, and is the last of its stream.
         let input = Box::pin(stream::unfold(
             Some((input, None)),
             move |state| async move {
@@ -582,13 +582,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         request: VoteRequest<T<R, M>>,
         _: RPCOption,
     ) -> Result<VoteResponse<T<R, M>>, RPCError<T<R, M>>> {
-        let mut answer = self.ask_vote(Method::PreVote, request.into()).await?;
-
-        // openraft ends a pre-vote at a refusal with a later vote, and adopts that vote as uncommitted. So a committed vote
-        // stays later, and a leader that cannot be followed would end every pre-vote that it is the first to answer.
-        answer.vote.committed = false;
-
-        Ok(answer)
+        self.ask_vote(Method::PreVote, request.into()).await
     }
 
     /// Sends this replica's whole state to the follower, and returns the follower's vote. openraft's snapshot has only

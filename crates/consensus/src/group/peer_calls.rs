@@ -539,7 +539,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         };
         let mut answer = pin!(self.raft.append_entries(append.into()));
 
-        // openraft answers a heartbeat only when everything before it is durable. On a slow disk under load, the leader
+        // A heartbeat waits in openraft behind the appends before it. On a slow disk under load, the leader
         // would give it up before that, and could answer no reads. But a heartbeat only asks whether this replica still
         // follows and still has its entries, and that can be answered at once if the replica has confirmed the last of
         // them already.
@@ -932,8 +932,8 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         staged: StagedSnapshot,
         position: AppliedPosition,
     ) -> Result<Bytes, String> {
-        // Appends may have overtaken the transfer, and an install would take openraft's record of what is written backwards. If the log
-        // matches, this commits it, and the state is not needed. If not, it cuts what conflicts.
+        // Appends may have overtaken the transfer. If the log matches, this commits it, and the state is not needed. If not, it
+        // cuts what conflicts.
         let last = self.log.tail().last();
         if last > position.applied {
             sometimes!("snapshot: log has passed the state that arrives");

@@ -25,6 +25,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use crate::log::health::Health;
 use crate::log::large_entries::placeholder;
 use crate::log::queue::{Item, Queue, SyncWaiter};
+use crate::log::read_ahead::ReadAhead;
 use crate::log::sizes::EntrySizes;
 use crate::log::spans;
 use crate::log::tail::Tail;
@@ -54,6 +55,7 @@ pub(crate) struct GroupLog {
     last_old: Option<u64>,
     /// The node's permits for reading such entries.
     old_reads: Arc<Semaphore>,
+    read_ahead: ReadAhead,
 }
 
 impl GroupLog {
@@ -95,6 +97,7 @@ impl GroupLog {
             progress: Notify::new(),
             last_old: last.map(|last| last.index),
             old_reads,
+            read_ahead: ReadAhead::default(),
         }))
     }
 
@@ -104,6 +107,10 @@ impl GroupLog {
 
     pub fn health(&self) -> &Health {
         &self.health
+    }
+
+    pub fn read_ahead(&self) -> &ReadAhead {
+        &self.read_ahead
     }
 
     pub fn tail(&self) -> MutexGuard<'_, Tail> {
@@ -556,7 +563,7 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
         Ok(self.log.tail().vote())
     }
 
-    /// Streams the entries of a range, with only one chunk in memory at a time.
+    /// Streams committed entries for apply. openraft collects them all, so their commands are [bounded](super::read_ahead).
     async fn entries_stream<B>(
         &mut self,
         range: B,
@@ -578,7 +585,8 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
                         ready = loaded.map_err(|error| log.health().failed(error))?.into();
                         range.start = ready.back().map_or(range.end, |last| last.log_id.index + 1);
                     }
-                    Ok(ready.pop_front().map(|entry| (entry, (range, ready))))
+                    let entry = ready.pop_front().map(|entry| log.read_ahead().admit(entry));
+                    Ok(entry.map(|entry| (entry, (range, ready))))
                 }
             },
         )
@@ -591,8 +599,8 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
     ) -> Result<Vec<LogEntry>, io::Error> {
         let entries = self.checked(self.log.clone().load_for_follower::<R>(start..end).await)?;
 
-        // When a follower turns out to lack entries, openraft may purge what its old stream is still about to send. It
-        // takes an empty result for a heartbeat, and `group::network` ends the stream.
+        // openraft holds a purge back while a stream may read those entries. If they are gone all the same, later ones must not
+        // be sent in their place. It takes an empty result for a heartbeat, and `group::network` ends the stream.
         let is_start_purged = entries
             .first()
             .is_some_and(|first| first.log_id.index != start);

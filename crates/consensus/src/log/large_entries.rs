@@ -47,7 +47,7 @@ impl LargeEntries {
     }
 }
 
-/// Stands in for the entry with this id. It must be replaced before it is sent.
+/// Stands in for the entry with this id. It must be replaced before it is sent or applied.
 pub(crate) fn placeholder(log_id: LogId) -> LogEntry {
     LogEntry {
         log_id,

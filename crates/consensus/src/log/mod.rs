@@ -12,6 +12,7 @@ pub(crate) mod group_log;
 pub(crate) mod health;
 pub(crate) mod large_entries;
 mod queue;
+pub(crate) mod read_ahead;
 mod sizes;
 pub(crate) mod spans;
 mod tail;

@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 
 use crate::leadership::Changes;
 use crate::log::group_log::GroupLog;
+use crate::log::read_ahead::Committed;
 use crate::log::{Log, spans};
 use crate::metrics::ApplyMeter;
 use crate::scheduling::let_others_run;
@@ -430,17 +431,23 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
 
     /// Applies the committed entries that openraft passes, in batches. A *checkpoint* is an entry at which every
     /// replica hashes its rows, so that the leader can compare them. A replica in quarantine skips the entries.
-    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<Types<R, M::Reply>>, io::Error>>
             + Unpin
             + OptionalSend,
     {
+        let log = self.log.clone();
+        let mut entries = Committed::new(log.clone(), entries.try_collect().await?);
         let mut batch = Vec::new();
         let mut responders = Vec::new();
         let mut bytes = 0;
 
-        while let Some((entry, responder)) = entries.try_next().await? {
+        while let Some((entry, responder)) = entries
+            .next::<R>()
+            .await
+            .map_err(|error| log.health().failed(error))?
+        {
             bytes += size(&entry);
             let index = entry.log_id.index;
             let is_checkpoint = matches!(&entry.payload, EntryPayload::Normal(data) if digests::is_checkpoint(&data.0));

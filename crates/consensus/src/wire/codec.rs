@@ -303,6 +303,10 @@ impl Input {
             configs.push(voters?);
         }
 
+        if configs.iter().any(BTreeSet::is_empty) {
+            return Err(self.corrupt("a set of voters is empty"));
+        }
+
         // A node has at least its id and the length of its address.
         let mut nodes = BTreeMap::new();
         for _ in 0..self.count(12)? {

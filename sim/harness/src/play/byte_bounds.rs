@@ -39,6 +39,8 @@ pub struct ByteLimits {
     pub batch: usize,
     /// For a read of the log.
     pub read: usize,
+    /// For the commands that wait in memory to be applied.
+    pub read_ahead: usize,
     /// For the log of a group that nobody needs.
     pub log: usize,
 }
@@ -66,6 +68,7 @@ impl ByteLimits {
         paced: Some(4 << 20),
         batch: 8 << 20,
         read: 1 << 20,
+        read_ahead: 2 << 20,
         log: 4 << 20,
     };
 
@@ -83,6 +86,7 @@ impl ByteLimits {
                 .filter(|_| shape.level >= features::PACED_WORK),
             batch: drawn("apply: bytes of rows of a batch").unwrap_or(usual.batch),
             read: drawn("replication: bytes of an append").unwrap_or(usual.read),
+            read_ahead: drawn("apply: bytes that are read ahead").unwrap_or(usual.read_ahead),
             log: drawn("log: bytes that are always kept").unwrap_or(usual.log),
         }
     }
@@ -112,6 +116,11 @@ impl Measurements {
                 "a read of the log",
                 of("log read").largest,
                 Some(limits.read + entry.largest),
+            ),
+            (
+                "commands that were read ahead",
+                of("commands read ahead").largest,
+                Some(limits.read_ahead + entry.largest),
             ),
             (
                 "all reads of the log",
