@@ -59,7 +59,7 @@ pub fn make<E: From<DataDirError> + Into<Cause>>(
 ) -> Result<(), E> {
     examine(path)?;
     let is_new = !path.exists();
-    fs::create_dir_all(path).map_err(|error| data_dir::cannot("create", path, error))?;
+    data_dir::create_private(path)?;
     let _lock = data_dir::lock(path)?;
 
     // Another process may have filled the directory before this one got the lock.
@@ -157,6 +157,8 @@ pub fn identity(shape: ClusterShape, node_id: u64) -> Identity {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
     use crate::data_dir::DataDirectory;
 
@@ -179,6 +181,23 @@ mod tests {
             shards: 16,
             replicas: 3,
         }
+    }
+
+    #[test]
+    fn other_users_cannot_enter_a_new_directory() {
+        let parent = tempfile::tempdir().expect("a directory");
+        let mode = |path: &Path| fs::metadata(path).expect("exists").permissions().mode() & 0o777;
+        let fill = |_, log: &Path, _: &Path| fs::create_dir(log).map_err(|error| error.to_string());
+
+        let restored = parent.path().join("missing/restored");
+        make(&restored, beginning("a"), fill).expect("makes");
+        assert_eq!(mode(&restored), 0o700);
+
+        let prepared = parent.path().join("prepared");
+        fs::create_dir(&prepared).expect("makes");
+        fs::set_permissions(&prepared, fs::Permissions::from_mode(0o750)).expect("sets");
+        make(&prepared, beginning("a"), fill).expect("makes");
+        assert_eq!(mode(&prepared), 0o750, "the operator has chosen that");
     }
 
     #[test]

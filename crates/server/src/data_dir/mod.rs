@@ -129,7 +129,7 @@ impl DataDirectory {
     pub fn open(path: &Path, new: &Identity) -> Result<Self, DataDirError> {
         examine(path)?;
         if !path.exists() {
-            fs::create_dir_all(path).map_err(|error| cannot("create", path, error))?;
+            create_private(path)?;
             sync_directory(path.parent().unwrap_or(path));
         }
 
@@ -170,10 +170,8 @@ impl DataDirectory {
         let parent = std::env::temp_dir();
         remove_abandoned(&parent);
 
-        // Other users can enter the system's temporary directory, so this one is private.
         let path = parent.join(format!("{TEMPORARY_PREFIX}{name}"));
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
-        created.map_err(|error| cannot("create", &path, error))?;
+        create_private(&path)?;
 
         Ok(Self {
             temporary: true,
@@ -613,6 +611,22 @@ pub fn write_whole(directory: &Path, name: &str, text: &str) -> io::Result<()> {
 
     fs::rename(new, directory.join(name))?;
     File::open(directory)?.sync_all()
+}
+
+/// Creates a data directory that only this user can enter, since it holds the payloads of workflows unencrypted. Missing
+/// parents get the usual permissions, and a directory that exists keeps its own.
+pub fn create_private(path: &Path) -> Result<(), DataDirError> {
+    let failed = |error| cannot("create", path, error);
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent).map_err(failed)?;
+    }
+
+    // `recursive` makes it accept a directory that exists.
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .map_err(failed)
 }
 
 /// Syncs a directory, so that files created in it survive a crash. Errors are ignored: not every file system can do it.

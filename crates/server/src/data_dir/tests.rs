@@ -1,3 +1,5 @@
+use std::os::unix::fs::PermissionsExt;
+
 use super::*;
 use mainstay_node::ReleaseRecord;
 
@@ -28,6 +30,8 @@ fn an_identity_is_kept() {
     let parent = tempfile::tempdir().expect("a directory");
     let path = parent.path().join("a/b");
     DataDirectory::open(&path, &new()).expect("opens").close();
+    let mode = fs::metadata(&path).expect("exists").permissions().mode();
+    assert_eq!(mode & 0o777, 0o700);
     let other = Identity {
         cluster_id: "c-2".into(),
         node_id: 2,

@@ -56,6 +56,7 @@ pub fn create(path: &Path) -> Result<(), DataDirError> {
         data_dir::examine(path)?;
     }
 
+    data_dir::create_private(path)?;
     fs::create_dir_all(path.join(STANDBY).join(SPOOL))
         .map_err(|error| data_dir::cannot("create", path, error))?;
     data_dir::sync_directory(path);
