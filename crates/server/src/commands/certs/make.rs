@@ -68,6 +68,9 @@ pub fn node(flags: &CreateNode) -> Result<Outcome, CertsError> {
         message += "Other machines cannot reach it by these names; add --host HOST for each name or address that they use.\n";
     }
     message += &deployment_advice(ca_directory, directory, name);
+    if flags.issue.renew {
+        message += "\nA running node needs no restart: copy the new files over those that it has.";
+    }
     Ok(Outcome {
         files: written,
         message,
