@@ -50,7 +50,7 @@ def make(release: Release) -> Path:
         Entry(f"{doc}/copyright", release.file(f"{OURS}/copyright")),
         Entry(f"{doc}/THIRD-PARTY-NOTICES.gz", zipped(release.notices, 9)),
         Entry(f"{doc}/sbom.cdx.json", release.parts_list),
-        *(Entry(f"usr/share/{path}", data) for path, data in release.documents.items()),
+        *(Entry(f"usr/share/{path}", data) for path, data in release.shared_files.items()),
     ]
     size = sum(len(file.data or b"") for file in files)
     about = [

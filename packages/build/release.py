@@ -57,6 +57,12 @@ class Release:
         return (self.top / path).read_bytes()
 
     @property
+    def shared_files(self) -> dict[str, bytes]:
+        """What the tarball and the deb install, by its path below `share/`."""
+        monitoring = {"alerts.yml": "deploy/prometheus/alerts.yml", "grafana-dashboard.json": "deploy/grafana/dashboards/mainstay.json"}
+        return self.documents | {f"{NAME}/{name}": self.file(path) for name, path in monitoring.items()}
+
+    @property
     def platform(self) -> str:
         """As in the names of files."""
         return f"{self.machine.linux}-{'macos' if self.needs.macos else 'linux'}"

@@ -17,7 +17,7 @@ def make(release: Release) -> Path:
         Entry(f"{DOC}/THIRD-PARTY-NOTICES", release.notices),
         Entry(f"{DOC}/sbom.cdx.json", release.parts_list),
         # Below `/usr/local`, zsh looks in another folder than for packages.
-        *(Entry(f"share/{path.replace('vendor-completions', 'site-functions')}", data) for path, data in release.documents.items()),
+        *(Entry(f"share/{path.replace('vendor-completions', 'site-functions')}", data) for path, data in release.shared_files.items()),
     ]
     inside = [Entry(f"{top}/{file.path}", file.data, file.mode) for file in files]
     path = release.output / f"{top}.tar.gz"

@@ -46,6 +46,7 @@ def test_the_tarball_below_usr_local(machine: Machine, the: Callable[[str], Path
     machine.start("mainstay", "server", "start-dev")
     assert machine.work("127.0.0.1:7233", "whole", "order") == RESULT
     assert "_mainstay" in machine.run("bash", "-c", ". /usr/local/share/bash-completion/completions/mainstay && complete -p mainstay")
+    assert "MainstayNodeDown" in machine.run("cat", "/usr/local/share/mainstay/alerts.yml")
 
 
 def test_the_wheel_in_a_fresh_environment(tmp_path: Path, the: Callable[[str], Path]) -> None:
