@@ -2,6 +2,7 @@
 
 import subprocess
 import threading
+import time
 
 import grpc
 import pytest
@@ -13,13 +14,15 @@ from load import connect
 from plain_client import HOUR, PlainClient, payloads
 from support import Server, binary, free_port, succeeds, until
 from support.long_suite import long
-from temporalio.api.operatorservice.v1 import RemoveSearchAttributesRequest
+from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest, RemoveSearchAttributesRequest
 from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
 from temporalio.api.workflowservice.v1 import ListNexusOperationExecutionsResponse
 from temporals import register
 from way_back import RETENTION, Ends, activity, create_schedule, has_run
 
 FAILURE = {"message": "no", "application_failure_info": {"next_retry_delay": {"seconds": 1_000}}}
+NAMESPACE_CACHE_REFRESH_S = 10
+"""The longest default of any release of Temporal."""
 YEARLY = {"interval": [{"interval": {"seconds": 365 * 86_400}}]}
 
 
@@ -75,6 +78,29 @@ async def test_the_remedy_for_a_deprecated_namespace_deletes_the_one_at_temporal
 
     blockers = (await ends.back("--dry-run", code=1)).findings("blockers")
     assert f"`temporal operator namespace delete --address {ends.relay.address} --namespace {name}`" in blockers[name]
+
+
+async def test_no_run_goes_into_a_namespace_that_was_just_deleted(ends: Ends) -> None:
+    """Until a frontend has refreshed its cache, it takes the name for the deleted namespace. When it does that is chance."""
+    name = ends.mainstay.namespace
+    start(ends.mainstay, "open")
+    register(ends.target, name)
+    with grpc.insecure_channel(ends.target.address) as channel:
+        OperatorServiceStub(channel).DeleteNamespace(DeleteNamespaceRequest(namespace=name), timeout=60)
+    cache_is_refreshed_at = time.monotonic() + NAMESPACE_CACHE_REFRESH_S
+    early_imports = []
+
+    def note_if_early(call: Call, forward: Forward) -> bytes:
+        if time.monotonic() < cache_is_refreshed_at:
+            early_imports.append(call)
+        return forward(call)
+
+    with ends.relay.intercept("ImportWorkflowExecution", note_if_early):
+        await ends.back(*CUTOVER)
+
+    assert not early_imports
+    assert has_run(ends.temporal, "open")
+    assert (await ends.back("--finish")).report["phase"] == "finished"
 
 
 @long

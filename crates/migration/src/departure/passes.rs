@@ -256,7 +256,7 @@ impl Departure {
                 self.block_run(
                     &run,
                     &format!("the target does not have its run {}", run.id.run_id),
-                    "if it has closed and been deleted there, add --accept-leftovers",
+                    "if it has closed and been deleted there, add --accept-leftovers; otherwise go back with --abort --accept-repeats",
                 );
             }
             Ok(())

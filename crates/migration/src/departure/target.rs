@@ -1,8 +1,10 @@
 //! Whether the target can take a namespace at all: its version, its static settings, and the state of its namespace.
 
+use futures_util::TryStreamExt;
 use mainstay_api::close_rules::{Data, NOTICE_PREFIX};
 use mainstay_api::migration::IDENTITY;
 use mainstay_api::temporal::enums::v1::{EventType, NamespaceState};
+use mainstay_api::temporal::namespace::v1::NamespaceFilter;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use tonic::Code;
 
@@ -160,6 +162,14 @@ impl Departure {
     /// Waits until the target's services know its namespace. For a while they remember that it did not exist.
     pub(super) async fn await_target_namespace(&self) -> Result<()> {
         let host = &self.migration.host;
+
+        // They may also take its name for a namespace that was just deleted. Imports would go there and be read back from there,
+        // and no answer of one host says what the others think. A namespace that is in the record has had this wait.
+        let is_new = self.recorded(|record| record.target_namespace_id != self.target.namespace_id);
+        if is_new && self.may_have_deleted_namesake().await? {
+            host.sleep(CACHE_LAG.get()).await;
+        }
+
         let deadline = host.uptime() + CACHE_LAG.get();
         let nobody = execution(IDENTITY, "");
         loop {
@@ -170,6 +180,30 @@ impl Departure {
                 described => return described.map(drop),
             }
         }
+    }
+
+    /// Whether the target may still be deleting a namespace that had the same name. Temporal renames one when its deletion
+    /// begins, and lists it at least until its caches have been refreshed.
+    async fn may_have_deleted_namesake(&self) -> Result<bool> {
+        let request = api::ListNamespacesRequest {
+            namespace_filter: Some(NamespaceFilter {
+                include_deleted: true,
+            }),
+            ..<_>::default()
+        };
+        let prefix = format!("{}-deleted-", self.migration.options.target);
+        let is_namesake = |listed: api::DescribeNamespaceResponse| {
+            let info = listed.namespace_info.unwrap_or_default();
+            std::future::ready(info.name.starts_with(&prefix))
+        };
+
+        let found = self
+            .migration
+            .target
+            .list(request)
+            .try_any(is_namesake)
+            .await;
+        Ok(unless(found, &[Code::PermissionDenied])?.unwrap_or(true))
     }
 
     /// Whether the namespace into which the open runs were imported can be reached. An abort goes on without one that is gone.
