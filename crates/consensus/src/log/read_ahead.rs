@@ -28,7 +28,7 @@ impl ReadAhead {
     pub fn admit(&self, entry: LogEntry) -> LogEntry {
         let bytes = command_bytes(&entry);
 
-        // Only openraft's one reader adds to the count, so it cannot rise between these two steps.
+        // Only one reader at a time adds to the count, so it cannot rise between these two steps.
         if bytes > 0 && self.0.load(Ordering::Relaxed) >= READ_AHEAD_BYTES.get() {
             sometimes!("apply: command not read ahead");
             return placeholder(entry.log_id);
@@ -38,7 +38,9 @@ impl ReadAhead {
     }
 
     fn release(&self, entry: &LogEntry) {
-        self.0.fetch_sub(command_bytes(entry), Ordering::Relaxed);
+        let bytes = command_bytes(entry);
+        let held = self.0.fetch_sub(bytes, Ordering::Relaxed);
+        debug_assert!(held >= bytes, "an entry is applied that was not admitted");
     }
 }
 

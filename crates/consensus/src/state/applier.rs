@@ -95,13 +95,12 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
                 )));
             }
 
-            self.apply(futures_util::stream::iter(
-                entries
-                    .into_iter()
-                    .map(|entry| Ok((entry, None)))
-                    .collect::<Vec<_>>(),
-            ))
-            .await?;
+            // `apply` takes entries out of the budget, so they must have entered it.
+            let admitted: Vec<_> = entries
+                .into_iter()
+                .map(|entry| Ok((self.log.read_ahead().admit(entry), None)))
+                .collect();
+            self.apply(futures_util::stream::iter(admitted)).await?;
         }
 
         // If a quarantine has begun, openraft passes the remaining entries once more, so they do not count as skipped
