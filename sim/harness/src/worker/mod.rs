@@ -248,7 +248,9 @@ impl Worker {
                 Some(Event::WorkflowTaskScheduledEventAttributes(it)) => Some(it.attempt),
                 _ => None,
             });
-        let own = if attempt > Some(1) || !task.messages.is_empty() {
+        // A speculative task has no message if its update has gone since it was scheduled. Its events have no task id yet.
+        let is_unwritten = events.last().is_some_and(|event| event.task_id == 0);
+        let own = if attempt > Some(1) || !task.messages.is_empty() || is_unwritten {
             2
         } else {
             0

@@ -14,6 +14,7 @@ use super::backlog::Backlog;
 use super::topology::Topology;
 use crate::client::namespace::Namespace;
 use crate::coverage;
+use crate::fault::delays::undelayed;
 use crate::fault::recent;
 use crate::violation::{Invariant, ensure};
 
@@ -144,19 +145,22 @@ impl Priorities {
     }
 }
 
-/// Whether an activity may have waited behind its shard's window, and the network may have held up its offer. The owner
-/// counts such a task in the backlog, and cannot choose it.
+/// Whether an activity may have waited behind its shard's window, and the network or a delayed task may have held up its offer.
+/// The owner counts such a task in the backlog, and cannot choose it.
 fn may_be_offered_late(classes: &[Class], activity: usize, since: Duration) -> bool {
     let has_small_window = knob::changed().contains_key(WINDOW_KNOB);
     let own = classes[activity];
     let is_alike = |other: &&Class| other.level() == own.level() && other.key == own.key;
     let exceeds_window = classes.iter().filter(is_alike).count() > OFFERED_OF_EACH_CLASS;
 
-    let is_excused =
-        has_small_window && exceeds_window && recent::any_since(since, |fault| fault == "loss");
+    let now = trace::now();
+    let was_held_up =
+        recent::any_since(since, |fault| fault == "loss") || undelayed(since..now) < now - since;
+
+    let is_excused = has_small_window && exceeds_window && was_held_up;
     sometimes!(
         is_excused,
-        "rare excuse: a poll comes before a lost offer refills a small window"
+        "rare excuse: a poll comes before a late offer refills a small window"
     );
     is_excused
 }

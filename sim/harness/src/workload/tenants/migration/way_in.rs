@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use mainstay_api::admin::GetMigrationRequest;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
@@ -21,6 +22,7 @@ use super::workers::{Ledger, Workers};
 use crate::client::faulty_source::{EXTENDED_INFO_SINCE, FaultySource, Stage};
 use crate::client::migrate::{Denied, SKIPPED, Step, TARGET, migrate};
 use crate::client::namespace::{Namespace, named_queue, retry, succeed};
+use crate::fault::recent;
 use crate::models::episode::Episode;
 use crate::violation::{Invariant, violated};
 
@@ -108,6 +110,18 @@ pub(super) async fn play(shape: &Migration, source: &Namespace) {
         })
         .await;
     }
+}
+
+/// Whether `--finish` may take a missed run for a late start, because the source's clock was ahead of the command's. It then
+/// moves with a new run id, and without the id of its request.
+fn may_look_late(run: &WorkflowExecution) -> bool {
+    let is_excused = run.workflow_id == HIDDEN
+        && recent::any_since(Duration::ZERO, |fault| fault == "clock-jump");
+    sometimes!(
+        is_excused,
+        "rare excuse: a wrong clock may make a missed run look like a late start"
+    );
+    is_excused
 }
 
 fn episode(namespace: &Namespace) -> Episode<'_> {
@@ -286,7 +300,9 @@ impl Story<'_> {
             .old_version
             .is_none_or(|minor| minor >= EXTENDED_INFO_SINCE);
         if shows_request_ids || !has_moved {
-            checks::check_repeated_starts(namespace, &self.started).await;
+            let mut kept = self.started.clone();
+            kept.retain(|run| !(has_moved && may_look_late(run)));
+            checks::check_repeated_starts(namespace, &kept).await;
         }
         if faults.hides_run {
             signal(namespace, HIDDEN, "end").await;
