@@ -25,6 +25,8 @@ pub struct MemoryAudit {
     pub in_use: BTreeSet<&'static str>,
     /// The tasks that this node has offered as a leader.
     pub offered: BTreeSet<TaskKey>,
+    /// The tasks that it keeps back as a leader, since their windows are full.
+    pub spilled: BTreeSet<TaskKey>,
     /// The tasks that it has as the owner of their queue, and activities that are offered anew when their run has changed its version.
     pub queued: BTreeSet<TaskKey>,
 }
@@ -241,6 +243,9 @@ impl NodeState {
         audit
             .offered
             .extend(offered.iter().map(|sequence| (group, *sequence)));
+        audit
+            .spilled
+            .extend(spilled.iter().map(|sequence| (group, *sequence)));
 
         // An activity whose run is changing its version is in no queue now, and is offered anew after the change.
         for row in activities {

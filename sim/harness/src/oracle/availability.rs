@@ -55,7 +55,8 @@ const DISPATCH_BOUND: Duration = Duration::from_millis(1_500);
 /// What the probe of a node has seen.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
-    /// The step that has not succeeded yet, and since when.
+    /// The step that has not succeeded yet, and from when its time counts. That may lie ahead, while the timeout of a lost
+    /// task runs that has grown.
     pub waits: Option<(&'static str, Duration)>,
     /// Why its last try failed.
     pub last_error: String,
@@ -86,7 +87,8 @@ fn bound_since(began: Duration) -> Duration {
 ///
 /// `pairs` are the pairs of nodes on which the faults can be blamed, in a cluster that tolerates two failures.
 pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observation)]) {
-    let lasted = |since: Duration| undelayed(since.max(period.since)..trace::now());
+    let now = trace::now();
+    let lasted = |since: Duration| undelayed(since.max(period.since).min(now)..now);
     let is_late = |since: Duration| lasted(since) > bound_since(since);
     let stalled = Vec::from_iter(
         probes

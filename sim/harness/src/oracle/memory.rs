@@ -21,6 +21,8 @@ use crate::violation::{Invariant, ensure};
 const FINDING_TIMEOUT: Duration = Duration::from_secs(90);
 const AUDIT_INTERVAL: Duration = Duration::from_millis(700);
 
+/// A task row: its group and its sequence.
+type TaskKey = (u32, u64);
 /// The name and the audit of each node that has answered.
 type Audits<'a> = [(&'a str, MemoryAudit)];
 
@@ -106,7 +108,16 @@ fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
         "excuse: a task that is gone stays in its queue"
     );
 
-    let stale = queued.difference(&offered).filter(|_| !is_excused);
+    // A leader that drops its cache leaves its tasks in their queues. It then fills its windows anew, in the order of
+    // the rows, and may spill a task that it had offered. That task has its row, and is offered again in its turn.
+    let was_cache_dropped = || Scrape::of_run().sum("shard_closed_count") > 0.0;
+    let is_spilled_anew = |task: &TaskKey| {
+        audits.iter().any(|(_, audit)| audit.spilled.contains(task)) && was_cache_dropped()
+    };
+
+    let stale = queued
+        .difference(&offered)
+        .filter(|task| !is_excused && !is_spilled_anew(task));
     own_differences(audits)
         .chain(lost)
         .chain(stale.map(|task| format!("task {task:?} is in a queue, and no leader offers it")))

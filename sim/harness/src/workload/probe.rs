@@ -8,9 +8,12 @@ use std::time::Duration;
 use futures_util::future::join;
 use mainstay_api::admin::{Alarm, CheckClusterRequest, ClearAlarmRequest, GetClusterStatusRequest};
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
-use mainstay_api::temporal::enums::v1::{WorkflowExecutionStatus, WorkflowIdReusePolicy};
+use mainstay_api::temporal::enums::v1::{
+    PendingWorkflowTaskState, WorkflowExecutionStatus, WorkflowIdReusePolicy,
+};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::sometimes;
 use mainstay_base::sync::lock;
 use mainstay_frontend::ALL_SHARDS_SERVICE;
 use mainstay_runtime::AsyncRuntime;
@@ -33,6 +36,9 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// The server lets such a poll wait for a second less.
 const POLL_DEADLINE: Duration = Duration::from_secs(3);
 const TASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// As in Temporal, a task's timeout grows from this attempt on: by [`GROWTH_FIRST`], and then by twice as much each time.
+const GROWING_FROM_ATTEMPT: u32 = 4;
+const GROWTH_FIRST: Duration = Duration::from_secs(5);
 const QUEUES: u64 = 4;
 
 /// One try of a call. The outer error is one that may pass; it comes after a pause.
@@ -57,6 +63,16 @@ fn task_queue(name: String) -> TaskQueue {
     TaskQueue {
         name,
         ..TaskQueue::default()
+    }
+}
+
+fn describe_request(workflow_id: &str) -> api::DescribeWorkflowExecutionRequest {
+    api::DescribeWorkflowExecutionRequest {
+        namespace: NAMESPACE.into(),
+        execution: Some(WorkflowExecution {
+            workflow_id: workflow_id.into(),
+            run_id: String::new(),
+        }),
     }
 }
 
@@ -112,7 +128,9 @@ impl Probe {
             let waits = self
                 .observation()
                 .waits
-                .map_or(Duration::ZERO, |(_, since)| trace::now() - since);
+                .map_or(Duration::ZERO, |(_, since)| {
+                    trace::now().saturating_sub(since)
+                });
             let is_waiting = waits > Duration::from_millis(500);
             let (is_ready, claims_all_shards) = if is_waiting {
                 join(self.is_ready(), self.serves_all_shards()).await
@@ -275,6 +293,8 @@ impl Probe {
             availability::check_dispatch(&self.timeline, &workflow_id, &(started..ended));
         }
         let (mut task, mut was_dispatched) = (first.ok().and_then(|(task, _)| task), false);
+        // The last attempt for whose timeout the step has time.
+        let mut allowed_attempt = GROWING_FROM_ATTEMPT - 1;
         loop {
             if let Some(task) = task.take() {
                 if !std::mem::replace(&mut was_dispatched, true) {
@@ -286,6 +306,46 @@ impl Probe {
                 return;
             }
             task = self.poll(&queue).await.ok().and_then(|(task, _)| task);
+
+            let may_have_grown = trace::now() - began > TASK_TIMEOUT * (GROWING_FROM_ATTEMPT - 1);
+            if task.is_none()
+                && may_have_grown
+                && let Some(attempt) = self.started_attempt(&workflow_id).await
+                && attempt > allowed_attempt
+            {
+                allowed_attempt = attempt;
+                self.allow_grown_timeout(attempt);
+            }
+        }
+    }
+
+    /// Returns the attempt of the workflow's task if a worker is believed to have it, and the node has said so.
+    async fn started_attempt(&self, workflow_id: &str) -> Option<u32> {
+        let described = attempt!(
+            self.client.stub,
+            DEADLINE,
+            describe_workflow_execution,
+            describe_request(workflow_id)
+        );
+        let task = described.ok()?.ok()?.pending_workflow_task?;
+
+        let is_started = task.state() == PendingWorkflowTaskState::Started;
+        task.attempt.try_into().ok().filter(|_| is_started)
+    }
+
+    /// Gives the current step more time, because a fault has swallowed an attempt whose timeout has grown. No node can
+    /// hand the task out before that timeout, and the oracle's bounds allow only for [`TASK_TIMEOUT`].
+    fn allow_grown_timeout(&self, attempt: u32) {
+        // Without a fault no attempt is lost, let alone so many.
+        if self.timeline.was_calm_for(availability::BOUND) {
+            return;
+        }
+        sometimes!("rare excuse: a probe waits for the grown timeout of a lost task");
+
+        let doublings = attempt - GROWING_FROM_ATTEMPT;
+        let growth = GROWTH_FIRST * 2_u32.saturating_pow(doublings);
+        if let Some((_, since)) = &mut lock(&self.seen).waits {
+            *since = trace::now() + growth;
         }
     }
 
@@ -362,14 +422,7 @@ impl Probe {
     }
 
     async fn is_closed(&self, workflow_id: &str, began: Duration) -> bool {
-        let execution = Some(WorkflowExecution {
-            workflow_id: workflow_id.into(),
-            run_id: String::new(),
-        });
-        let request = api::DescribeWorkflowExecutionRequest {
-            namespace: NAMESPACE.into(),
-            execution,
-        };
+        let request = describe_request(workflow_id);
         loop {
             match attempt!(
                 self.client.stub,

@@ -17,6 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mainstay_api::log::{self, command::Op};
 use mainstay_api::record::SplitRecord;
 use mainstay_base::{SLOT_COUNT, features};
 use mainstay_consensus::{Entry, offline};
@@ -24,6 +25,7 @@ use mainstay_node::SurvivingReplicas;
 use mainstay_shard::{METADATA_GROUP, Placement, ServedSlots, Shard, confirmed_by, dropped_for};
 use mainstay_sim_runtime::marks;
 use mainstay_storage::StateStore;
+use prost::Message;
 
 use crate::violation::{Invariant, ensure};
 
@@ -45,11 +47,9 @@ impl Surviving {
         state: Arc<dyn StateStore>,
         entries: &[(Entry, Bytes)],
     ) {
-        // Entries that delete the rows which a split has handed off are left out, so those rows stay for comparisons.
         let commands: Vec<(u64, Bytes)> = entries
             .iter()
-            .filter_map(|(entry, _)| Some((entry.index, entry.data.clone()?)))
-            .filter(|(_, command)| dropped_for(command).is_none())
+            .filter_map(|(entry, _)| Some((entry.index, without_drop(entry.data.clone()?))))
             .collect();
         // Entries that failed in apply, as a later entry confirms, must be discarded here too.
         let discarded = commands
@@ -92,6 +92,26 @@ impl Surviving {
         let end_ns = |group| self.group(group).map_or(0, time_of);
         end_ns(self.holder_of(slot, table)).min(end_ns(table.group_of(slot)))
     }
+}
+
+/// Disarms an entry that deletes rows which a split has handed off, so that those rows stay for comparisons.
+///
+/// The entry cannot be left out. Like any other, it advances the shard's time and deletes expired outcomes of commands.
+fn without_drop(encoded: Bytes) -> Bytes {
+    if dropped_for(&encoded).is_none() {
+        return encoded;
+    }
+
+    let mut entry = log::Entry::decode(encoded).expect("`dropped_for` has decoded it");
+    let op = entry
+        .command
+        .as_mut()
+        .and_then(|command| command.op.as_mut());
+    if let Some(Op::DropSlots(drop_slots)) = op {
+        // A shard ignores a drop for a split that it does not know.
+        drop_slots.target = u32::MAX;
+    }
+    entry.encode_to_vec().into()
 }
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
@@ -336,4 +356,60 @@ fn check_filled_target(remains: &SurvivingReplicas, split: &SplitRecord) {
     must(continues_source, || {
         format!("the time, sequences or level of the target go back in {split:?}")
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_shard::command_id;
+    use mainstay_storage::MemoryState;
+
+    use super::*;
+
+    const SECOND_NS: i64 = 1_000_000_000;
+
+    /// Returns the entry with this index, which drops the rows of a split, and the position after it.
+    fn drop_at(index: u64, now_ns: i64) -> (Entry, Bytes) {
+        let drop_slots = log::DropSlots {
+            target: 2,
+            rows_max: 1,
+        };
+        let command = log::Command {
+            op: Some(Op::DropSlots(drop_slots)),
+            ..log::Command::default()
+        };
+        let entry = log::Entry {
+            now_ns,
+            version: 1,
+            command_id: command_id(now_ns, index),
+            command: Some(command),
+            ..log::Entry::default()
+        };
+        let entry = Entry {
+            index,
+            term: 1,
+            data: Some(entry.encode_to_vec().into()),
+        };
+        (entry, Bytes::from_static(b"position"))
+    }
+
+    #[test]
+    fn a_drop_of_moved_rows_still_advances_time_and_expires_outcomes() {
+        // Every sixteenth entry deletes the outcomes that are older than a minute.
+        let entries = [drop_at(1, SECOND_NS), drop_at(16, 100 * SECOND_NS)];
+        let real = Shard::new(1, Arc::new(MemoryState::default()));
+        for (entry, position) in &entries {
+            let command = (entry.index, entry.data.clone().unwrap());
+            real.apply(&[command], position.clone()).unwrap();
+        }
+
+        let mut surviving = Surviving::default();
+        surviving.add(1, Arc::new(MemoryState::default()), &entries);
+
+        let replayed = surviving.group(1).unwrap();
+        assert_eq!(time_of(replayed), 100 * SECOND_NS);
+        for (one, other) in [(replayed, &real), (&real, replayed)] {
+            let differences = one.differences(other, (0, 1), &[]).unwrap();
+            assert_eq!(differences.rows, []);
+        }
+    }
 }
