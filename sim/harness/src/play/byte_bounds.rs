@@ -54,6 +54,10 @@ pub fn begin() {
     mark::observe_bytes(|name, bytes| {
         MEASURED.with_borrow_mut(|all| {
             let sizes = all.entry(name).or_default();
+            // The bounds are checked at the end of the run. This tells when the work was done that exceeds one.
+            if bytes > sizes.largest {
+                tracing::trace!("the largest so far of {name}: {bytes} bytes");
+            }
             *sizes = Sizes {
                 largest: sizes.largest.max(bytes),
                 sum: sizes.sum + bytes,
