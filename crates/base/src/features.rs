@@ -286,6 +286,9 @@ pub const HANDLER_CALLBACKS: u32 = 5;
 /// The leader of a shard tells another node whether one workflow is set aside.
 pub const SET_ASIDE_LOOKUP: u32 = 5;
 
+/// An entry that erases many runs, at the end of their retention or with their namespace, stops at a number of bytes.
+pub const PACED_ERASURE: u32 = 5;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 5] = [
     (1, "0.1.0"),

@@ -14,7 +14,7 @@ use crate::state::run::Run;
 use crate::state::run_clock;
 use crate::state::run_timers::end_backoff;
 use crate::state::store::{EntityKey, Fault, Store, Table};
-use crate::state::transaction::{PACED_BYTES, Transaction, numbered};
+use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::{activities, speculative, timers, workflow_task};
 use crate::workflow::{early_limits, lifecycle, time_skipping};
 use crate::{ApplyResult, Context, batch, empty, reserved_polls, schedule, standalone_activity};
@@ -44,7 +44,7 @@ pub(crate) fn fire<'a>(
         }
     }
 
-    // An entry stops firing when it has written enough, and the leader proposes the remaining rows again. The exception
+    // An entry stops firing when it has written or erased enough, and the leader proposes the remaining rows again. The exception
     // is the command with which a restored cluster resumes. It sets `missed_until_ns`, the time up to which schedules
     // skip their actions, and is proposed only once.
     let is_bounded = tx.has(features::PACED_WORK) && command.missed_until_ns == 0;
@@ -55,7 +55,7 @@ pub(crate) fn fire<'a>(
         tx.switch(entity);
 
         // The oldest timer always fires, wherever its entity sorts, so that none starves.
-        let is_entry_full = is_bounded && tx.written_bytes >= PACED_BYTES.get();
+        let is_entry_full = is_bounded && tx.is_full();
         if is_entry_full && rows.first() != command.rows.first() {
             continue;
         }

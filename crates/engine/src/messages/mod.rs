@@ -36,7 +36,7 @@ use mainstay_base::{Limits, features, sometimes};
 use crate::relations::{self, children};
 use crate::state::outbox::{below_mark, done, is_below_mark};
 use crate::state::store::{EntityKey, MessageId};
-use crate::state::transaction::{PACED_BYTES, Transaction};
+use crate::state::transaction::Transaction;
 use crate::workflow::{early_limits, time_skipping};
 use crate::{ApplyResult, Error, Note, Stop, empty, reply_of, schedule};
 
@@ -102,7 +102,7 @@ pub(crate) fn deliver(
         // A small message can make a schedule copy its input, so the bytes that an entry writes are limited. Messages
         // that are left without an outcome are sent again. The oldest is always executed, so that delivery advances.
         let has_oldest = messages.values().any(|position| Some(*position) == oldest);
-        if tx.has(features::PACED_WORK) && tx.written_bytes >= PACED_BYTES.get() && !has_oldest {
+        if tx.has(features::PACED_WORK) && tx.is_full() && !has_oldest {
             sometimes!("messages: delivery cut at its byte limit");
             for position in messages.into_values() {
                 // The default stands for no outcome.

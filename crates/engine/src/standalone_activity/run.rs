@@ -8,6 +8,7 @@ use mainstay_api::temporal::activity::v1::{
 };
 use mainstay_api::temporal::enums::v1::{ActivityExecutionStatus as Status, RetryState};
 use mainstay_base::{EntityKind, RunId};
+use prost::Message;
 
 use crate::nexus::callbacks;
 use crate::standalone_activity::shown;
@@ -290,6 +291,7 @@ impl ActivityRun {
 
     /// Deletes the run with all its rows, tasks and timers, whether it is open or closed.
     pub(super) fn erase(mut self, tx: &mut Transaction<'_>) -> Result<(), Fault> {
+        tx.count_erased(self.record.encoded_len() + self.activity.encoded_len());
         self.hide(tx)?;
 
         self.keep_for(tx, 0);

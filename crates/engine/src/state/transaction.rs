@@ -27,8 +27,8 @@ use crate::{Context, Error, Note, ScheduleNote, Stop};
 /// The sequence of a task or message is the entry's log index, followed by a counter of this many
 /// bits.
 const SEQUENCE_BITS: u32 = 20;
-/// About how many bytes one entry may write for work that the server generates itself: fired
-/// timers, delivered messages and a schedule's starts. It must never change, since rows depend on it.
+/// About how many bytes one entry may write or erase for work that the server generates itself: fired timers, delivered
+/// messages, a schedule's starts and the deletion of a namespace. It must never change, since rows depend on it.
 pub(crate) const PACED_BYTES: Knob<usize> = Knob::new(
     "apply: bytes of paced work of an entry",
     4 << 20,
@@ -73,8 +73,8 @@ pub(crate) struct Transaction<'a> {
     pub(crate) queue_versions: &'a [QueueVersion],
     /// The authenticated caller, if any. New events are attributed to it.
     pub(crate) principal: Option<&'a Principal>,
-    /// The bytes of all messages sent, and of the rows written for entities before the current one.
-    pub(crate) written_bytes: usize,
+    /// The bytes of all messages sent, of the rows written for entities before the current one, and of erased runs.
+    paced_bytes: usize,
     /// How many task sequences, message ids and event task ids this entry has allocated.
     task_count: u64,
     message_count: u64,
@@ -105,7 +105,7 @@ impl<'a> Transaction<'a> {
             speculative: &[],
             queue_versions: &[],
             principal: None,
-            written_bytes: 0,
+            paced_bytes: 0,
             task_count: 0,
             message_count: 0,
             event_count: Cell::new(0),
@@ -118,6 +118,19 @@ impl<'a> Transaction<'a> {
     /// Whether the entry's feature level includes `feature`, one of [`mainstay_base::features`].
     pub(crate) fn has(&self, feature: u32) -> bool {
         self.context.version >= feature
+    }
+
+    /// Whether the entry has done its share of paced work, and must leave the remaining entities to a later one.
+    pub(crate) fn is_full(&self) -> bool {
+        self.paced_bytes >= PACED_BYTES.get()
+    }
+
+    /// Counts rows that were read in order to erase them as paced work. A deletion writes next to nothing, so without
+    /// this an entry could read the histories of hundreds of runs.
+    pub(crate) fn count_erased(&mut self, bytes: usize) {
+        if self.has(features::PACED_ERASURE) {
+            self.paced_bytes += bytes;
+        }
     }
 
     /// Whether workers of `version` poll `task_queue`. `None` if the leader did not know when it
@@ -272,7 +285,7 @@ impl<'a> Transaction<'a> {
     /// Moves the buffered rows of the current entity to the list of changes.
     fn flush_rows(&mut self) {
         for (row, value) in std::mem::take(&mut self.rows) {
-            self.written_bytes += value.as_ref().map_or(0, Bytes::len);
+            self.paced_bytes += value.as_ref().map_or(0, Bytes::len);
             let entity = Arc::clone(&self.entity);
             self.changes.push(match value {
                 Some(value) => Change::Put { entity, row, value },
@@ -601,7 +614,7 @@ impl<'a> Transaction<'a> {
             "another entity would hear what came of the message"
         );
 
-        self.written_bytes += message.encoded_len();
+        self.paced_bytes += message.encoded_len();
         self.changes.push(Change::PutMessage(Box::new(message)));
     }
 

@@ -10,7 +10,7 @@ use mainstay_api::temporal::workflowservice::v1::{
     DeleteWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest,
     TerminateWorkflowExecutionRequest,
 };
-use mainstay_base::features;
+use mainstay_base::{features, sometimes};
 
 use crate::state::convert::or_default;
 use crate::state::event::HISTORY_SERVICE;
@@ -241,6 +241,8 @@ fn erase_after_callbacks(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()>
 }
 
 /// Deletes runs of a namespace that is being deleted. They may belong to different workflows, and those that are already gone are skipped.
+///
+/// It stops when the entry is full. The leader proposes the remaining runs again.
 pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> ApplyResult<Reply> {
     let namespace_id = tx.entity.namespace_id.clone();
     for execution in &command.executions {
@@ -248,6 +250,11 @@ pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> 
             namespace_id: namespace_id.clone(),
             workflow_id: execution.workflow_id.clone(),
         });
+        if tx.has(features::PACED_ERASURE) && tx.is_full() {
+            sometimes!("namespace deletion: entry cut at its byte limit");
+            break;
+        }
+
         let Ok(id) = execution.run_id.parse() else {
             continue;
         };

@@ -847,7 +847,9 @@ pub(crate) fn erase_rows(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()>
     notices::drop_pending(tx, run);
 
     for table in Table::ALL.iter().copied().filter(|table| table.is_of_run()) {
-        for (id, _) in tx.scan(table, run.id)? {
+        for (id, value) in tx.scan(table, run.id)? {
+            tx.count_erased(value.len());
+
             // The workflow has rows of its own that lead from these request ids to the run.
             match table {
                 Table::RequestId => requests::forget_seen(tx, Kind::Start, &id, run)?,

@@ -1,14 +1,15 @@
-//! What one entry writes is bounded in bytes, and the rest of the work follows in later entries.
+//! What one entry writes or erases is bounded in bytes, and the rest of the work follows in later entries.
 
-use mainstay_api::log::{FireTimers, command::Op};
+use mainstay_api::log::{EraseRuns, FireTimers, command::Op};
 use mainstay_api::record::ScheduleRecord;
-use mainstay_api::temporal::common::v1::{Payload, Payloads};
+use mainstay_api::temporal::common::v1::{Payload, Payloads, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy::{self, AllowAll, BufferAll};
 use mainstay_api::temporal::schedule::v1::{
     BackfillRequest, SchedulePatch, schedule_action::Action,
 };
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::EntityKind::{Activity, Schedule};
+use mainstay_base::EntityKind::{Activity, Schedule, Workflow};
+use mainstay_base::features::PACED_ERASURE;
 use mainstay_engine::{Table, standalone_activity};
 
 use crate::support::machine::Machine;
@@ -179,6 +180,70 @@ fn small_messages_that_cause_large_writes_are_delivered_over_several_entries() {
         machine.store.messages.len() - closings.len()
     });
     assert_eq!(starts, [3, 6, 9, 10]);
+}
+
+/// Starts ten workflows whose histories have 1.5 MB each.
+fn start_large_workflows(machine: &mut Machine) -> Vec<WorkflowExecution> {
+    let start = |number: u32| {
+        let workflow_id = number.to_string();
+        let mut op = ids::start(Workflow, "r", Default::default(), Default::default());
+        if let Op::StartWorkflow(start) = &mut op {
+            let request = start.request.as_mut().unwrap();
+            request.workflow_id.clone_from(&workflow_id);
+            request.input = payloads(1_500_000);
+        }
+        machine.apply(&workflow_id, op).0.unwrap();
+
+        let run_id = machine.current(&workflow_id).unwrap().run_id;
+        WorkflowExecution {
+            workflow_id,
+            run_id,
+        }
+    };
+    (0..10).map(start).collect()
+}
+
+fn count_existing(machine: &Machine, executions: &[WorkflowExecution]) -> usize {
+    let exists = |it: &&WorkflowExecution| machine.current(&it.workflow_id).is_some();
+    executions.iter().filter(exists).count()
+}
+
+#[test]
+fn large_runs_expire_over_several_entries() {
+    // The oldest timer fires in addition to those that fit.
+    for (level, expected) in [(PACED_ERASURE, [6, 2, 0]), (PACED_ERASURE - 1, [0, 0, 0])] {
+        let mut machine = Machine::at(level);
+        let executions = start_large_workflows(&mut machine);
+        for execution in &executions {
+            let terminate = Op::Terminate(Default::default());
+            machine.apply(&execution.workflow_id, terminate).0.unwrap();
+            machine.now_ns += 1;
+        }
+        machine.now_ns += 100_000 * INTERVAL_NS;
+
+        let remaining = [(); 3].map(|()| {
+            fire(&mut machine);
+            count_existing(&machine, &executions)
+        });
+        assert_eq!(remaining, expected, "at level {level}");
+    }
+}
+
+#[test]
+fn large_runs_of_a_deleted_namespace_are_erased_over_several_entries() {
+    for (level, expected) in [(PACED_ERASURE, [7, 4, 1, 0]), (PACED_ERASURE - 1, [0; 4])] {
+        let mut machine = Machine::at(level);
+        let executions = start_large_workflows(&mut machine);
+
+        let remaining = [(); 4].map(|()| {
+            let erase = EraseRuns {
+                executions: executions.clone(),
+            };
+            machine.apply("", Op::EraseRuns(erase)).0.unwrap();
+            count_existing(&machine, &executions)
+        });
+        assert_eq!(remaining, expected, "at level {level}");
+    }
 }
 
 #[test]

@@ -331,7 +331,7 @@ impl<R: Runtime> Node<R> {
         let shard = self.shard(group)?;
 
         for chunk in timers.chunks(DELETED_TOGETHER.get()) {
-            // An entry stops at its limit of written bytes. So the rest is fired again, for as long as that makes progress.
+            // An entry stops at its limit of bytes. So the rest is fired again, for as long as that makes progress.
             let mut remaining = chunk.to_vec();
             while !remaining.is_empty() {
                 let fire = FireTimers {

@@ -18,8 +18,9 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_base::{EntityKind, Knob, features, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::{Instant, Runtime};
-use mainstay_shard::METADATA_GROUP;
-use mainstay_shard::{ListPosition, ListSpace};
+use mainstay_shard::{ListPosition, ListSpace, METADATA_GROUP, Shard};
+use mainstay_storage::StorageError;
+use prost::Message;
 
 use crate::leader::batch_size::BatchSize;
 use crate::lists::gather;
@@ -40,6 +41,8 @@ const ROWS: Knob<[usize; 2]> = Knob::new(
     [4, 256],
     &[[1, 1], [2, 4]],
 );
+/// A batch also ends with the row that reaches this size. A row can have a memo of megabytes.
+const ROW_BYTES: Knob<usize> = Knob::new("namespace deletion: bytes of a batch", 4 << 20, &[2048]);
 /// How many passes in a row must find nothing before a namespace's record is deleted.
 const EMPTY_PASSES: u32 = 2;
 const SPACES: [ListSpace; 6] = [
@@ -142,12 +145,14 @@ async fn reclaim<R: Runtime>(
             };
 
             let mut rows: Vec<VisibilityRecord> = Vec::new();
+            let mut bytes = 0;
             let visit = &mut |row: VisibilityRecord| {
                 // During a split two shards have some rows. Only the one that serves the row's slot counts it.
                 if ownership.has(group, &row) {
+                    bytes += row.encoded_len();
                     rows.push(row);
                 }
-                rows.len() < batch_size.size()
+                rows.len() < batch_size.size() && bytes < ROW_BYTES.get()
             };
             node.shard(group)?
                 .list(namespace_id, space, position, visit)
@@ -170,34 +175,78 @@ async fn delete_rows<R: Runtime>(
     namespace_id: &str,
     group: u32,
     space: ListSpace,
-    rows: Vec<VisibilityRecord>,
+    mut rows: Vec<VisibilityRecord>,
     batch_size: &mut BatchSize,
 ) -> Result<(), Error> {
     let is_full = rows.len() >= batch_size.size();
     sometimes!(is_full, "namespace deletion: batch is full");
-    // The batch size adapts to how long a full entry takes. Only runs are removed many in one entry, so only a full
-    // batch of runs is measured.
-    let is_full_entry = is_full && matches!(space, ListSpace::Open | ListSpace::Closed);
 
-    for command in removals(namespace_id, space, rows) {
-        let began = R::Instant::now();
-        let entity = EntityKey::of(&command);
-        // A command that erases many runs names no workflow, so it is routed by the shard's number.
-        let place = if entity.workflow_id.is_empty() {
-            Place::Group(group)
-        } else {
-            Place::of(&entity)
-        };
-        propose::propose(node, place, command).await?;
-
-        let took = R::Instant::now() - began;
-        if is_full_entry {
-            batch_size.took(took);
+    if !matches!(space, ListSpace::Open | ListSpace::Closed) {
+        for command in removals(namespace_id, space, rows) {
+            propose_paced(node, group, command).await?;
         }
-        // An equally long pause leaves half of the shard's time to other work.
-        node.sleep(took).await;
+        return Ok(());
     }
-    Ok(())
+
+    // Only runs are removed many in one entry. It stops at a number of bytes, and the rest is proposed again. Runs that
+    // wait for callbacks, or are set aside, stay until a later pass.
+    loop {
+        let count = rows.len();
+        for command in removals(namespace_id, space, rows.clone()) {
+            let took = propose_paced(node, group, command).await?;
+            // The batch size adapts to how long a full batch takes.
+            if count >= batch_size.size() {
+                batch_size.took(took);
+            }
+        }
+
+        rows = with_runs(node.shard(group)?, namespace_id, rows).map_err(unreadable)?;
+        if rows.is_empty() || rows.len() == count {
+            return Ok(());
+        }
+    }
+}
+
+/// Returns the rows whose runs still exist.
+fn with_runs(
+    shard: &Shard,
+    namespace_id: &str,
+    rows: Vec<VisibilityRecord>,
+) -> Result<Vec<VisibilityRecord>, StorageError> {
+    let mut remaining = Vec::new();
+    for row in rows {
+        let entity = EntityKey {
+            namespace_id: namespace_id.into(),
+            workflow_id: row.workflow_id.clone(),
+        };
+        if let Ok(run) = row.run_id.parse()
+            && shard.run(&entity, run)?.is_some()
+        {
+            remaining.push(row);
+        }
+    }
+    Ok(remaining)
+}
+
+/// Proposes a removal, and returns how long that took. An equally long pause leaves half of the shard's time to other work.
+async fn propose_paced<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    command: Command,
+) -> Result<Duration, Error> {
+    let began = R::Instant::now();
+    let entity = EntityKey::of(&command);
+    // A command that erases many runs names no workflow, so it is routed by the shard's number.
+    let place = if entity.workflow_id.is_empty() {
+        Place::Group(group)
+    } else {
+        Place::of(&entity)
+    };
+    propose::propose(node, place, command).await?;
+
+    let took = R::Instant::now() - began;
+    node.sleep(took).await;
+    Ok(took)
 }
 
 /// Deletes the record of an empty namespace, in every shard and then in the metadata group.

@@ -14,6 +14,7 @@ use mainstay_api::temporal::failure::v1::{Failure, TerminatedFailureInfo, failur
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::limits::LINKS_MAX;
 use mainstay_base::{RunId, sometimes};
+use prost::Message;
 
 pub use shown::{execution_info, list_info};
 
@@ -257,6 +258,8 @@ pub(crate) fn terminate(
 /// Removes a run without a trace, also one that has not ended.
 pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> ApplyResult<Reply> {
     let mut record = load(tx, run_id)?;
+    tx.count_erased(record.encoded_len());
+
     of(&mut record).stop(tx);
     OPERATIONS.keep_for(tx, &record.run_id, &mut record.retention_timer_ns, 0);
     OPERATIONS.unlink(tx, run_of(&record)?, [&record.start_request_id])?;
