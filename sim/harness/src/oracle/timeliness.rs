@@ -205,7 +205,12 @@ pub fn check_timers(timeline: &Timeline, nodes: usize, runs: &[Run]) {
             let started = &run.events[(attributes.started_event_id - 1) as usize];
             let due = since_epoch(started.event_time) + timer(started).unwrap_or_default();
             let due = server_time::latest(due.as_nanos() as i64);
-            let late = due..server_time::earliest(since_epoch(fired.event_time).as_nanos() as i64);
+            let fired_at = server_time::earliest(since_epoch(fired.event_time).as_nanos() as i64);
+
+            // Its workflow may have shared a failed entry with the one that the bug has struck. The verdict on that entry
+            // can need every voter, and not only a majority.
+            let released = engine_panic::awaited_verdict_until(&run.execution.workflow_id);
+            let late = released.map_or(due, |released| released.min(fired_at).max(due))..fired_at;
 
             // A timer may be late only for a bounded time while a healthy majority is connected, and has a limit of its
             // own if all faults ended well before it was due.

@@ -34,6 +34,8 @@ struct GroupOpinions {
     confirmed_through: u64,
     /// For each node: the rows that the struck workflows of each entry without a verdict had after its last batch.
     isolated_rows: BTreeMap<usize, IsolatedRows>,
+    /// For each node: the ids of all workflows that entries without a verdict named after its last batch.
+    waiting: BTreeMap<usize, Vec<String>>,
 }
 
 /// By the index of the entry and the namespace.
@@ -59,6 +61,19 @@ pub(super) fn watch(world: &World) {
 }
 
 impl GroupOpinions {
+    /// Tells the oracles which workflows have waited for a verdict up to this batch, which may have brought it.
+    fn note_waiting(&mut self, node: usize, discards: &DiscardsRecord) {
+        let names = discards
+            .unconfirmed
+            .iter()
+            .flat_map(|entry| &entry.entities);
+        let current = Vec::from_iter(names.map(|name| name.workflow_id.clone()));
+
+        for id in self.waiting.insert(node, current).unwrap_or_default() {
+            engine_panic::note_wait_for_verdict(&id);
+        }
+    }
+
     /// Another replica may have applied an entry that has no verdict. So the workflow for which it failed must not change here.
     fn check_isolation(
         &mut self,
@@ -127,6 +142,7 @@ impl Opinions {
                 .or_default()
                 .insert(node);
         }
+        known.note_waiting(node, &discards);
         if let Some(breach) = known.check_isolation(node, &shard, &discards)? {
             return Ok(Some(format!("in group {group} of node {node}, {breach}")));
         }
