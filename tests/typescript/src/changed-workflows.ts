@@ -4,7 +4,7 @@ import * as wf from '@temporalio/workflow';
 export const rate = wf.defineUpdate('rate');
 export const close = wf.defineSignal('close');
 
-/** The worker's variables, which `changed.ts` puts in front of the bundle. */
+/** The worker's variables, which `changed.ts` puts into the bundle. */
 declare const variables: { CHANGED?: string; SHIPMENT?: string };
 
 const go = wf.defineSignal('go');

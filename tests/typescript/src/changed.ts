@@ -44,9 +44,10 @@ async function main([codePath, task]: string[]): Promise<void> {
     const workflowsPath = require.resolve('./changed-workflows');
     return writeFileSync(codePath, (await bundleWorkflowCode({ workflowsPath, logger: Runtime.instance().logger })).code);
   }
-  // Workflows cannot read the environment.
+  // Workflows cannot read the environment. The variables go on the bundle's second line, since the SDK wants its version on the first.
   const { CHANGED, SHIPMENT } = process.env;
-  const code = `globalThis.variables = ${JSON.stringify({ CHANGED, SHIPMENT })};${readFileSync(codePath, 'utf8')}`;
+  const variables = `globalThis.variables = ${JSON.stringify({ CHANGED, SHIPMENT })};`;
+  const code = readFileSync(codePath, 'utf8').replace('\n', () => `\n${variables}`);
   const connection = await NativeConnection.connect({ address: process.env.TEMPORAL_ADDRESS });
   const client = new Client({ connection });
   if (task === 'replayer') {
