@@ -398,17 +398,20 @@ mod tests {
         let entries = [drop_at(1, SECOND_NS), drop_at(16, 100 * SECOND_NS)];
         let real = Shard::new(1, Arc::new(MemoryState::default()));
         for (entry, position) in &entries {
-            let command = (entry.index, entry.data.clone().unwrap());
-            real.apply(&[command], position.clone()).unwrap();
+            let command = (entry.index, entry.data.clone().expect("a command"));
+            real.apply(&[command], position.clone())
+                .expect("it applies");
         }
 
         let mut surviving = Surviving::default();
         surviving.add(1, Arc::new(MemoryState::default()), &entries);
 
-        let replayed = surviving.group(1).unwrap();
+        let replayed = surviving.group(1).expect("it was added");
         assert_eq!(time_of(replayed), 100 * SECOND_NS);
         for (one, other) in [(replayed, &real), (&real, replayed)] {
-            let differences = one.differences(other, (0, 1), &[]).unwrap();
+            let differences = one
+                .differences(other, (0, 1), &[])
+                .expect("memory can be read");
             assert_eq!(differences.rows, []);
         }
     }
