@@ -16,9 +16,10 @@ use crate::workload::tenants::Tenant;
 /// Faults and tenants begin within this time from the first workflows on.
 const SPAN: Duration = Duration::from_secs(2);
 
-/// The survivors are cut out of logs of which nothing is purged.
+/// The survivors are cut out of logs of which nothing is purged. No flush comes by time, since a node that seems idle then
+/// keeps only 256 KiB of each log.
 const WHOLE_LOGS: Purges = Purges {
-    every: Duration::from_secs(30),
+    every: Duration::from_hours(24),
     keep: 1 << 30,
     hold: 0,
 };
