@@ -113,6 +113,13 @@ class Trial:
             await self.succeeds("--finish" if self.is_signalled else "--abort")
             for rule in self.rules:
                 rule.remove()
+        elif self.denial == Denial("prepare", "source", "DescribeNamespace"):
+            # This is the first call. No migration has begun that could be ended, and the command says what it lacks.
+            assert "DescribeNamespace" in self.complaint
+            with pytest.raises(grpc.RpcError, match="NOT_FOUND"):
+                self.new.call("DescribeNamespace")
+            for rule in self.rules:
+                rule.remove()
 
         for flags in ["--finish", "--abort --accept-repeats", "--finish --accept-leftovers", "--abort --accept-leftovers"]:
             if await self.succeeds(*flags.split()):

@@ -368,10 +368,24 @@ impl Migration {
         )
         .await?;
 
-        if is_exact {
-            self.close_gap(&id, &description, now_ns).await?;
+        if !is_exact {
+            return Ok(());
         }
-        Ok(())
+
+        // The schedule runs again, so a repeated command would pass it over. A blocker would be forgotten then.
+        match self.close_gap(&id, &description, now_ns).await {
+            Err(error) if error.is_lasting() => {
+                let problem = format!(
+                    "it is resumed, and may have missed an action just after {}: {error}",
+                    time(now_ns).unwrap_or_default()
+                );
+                let backfill = self.source.command("schedule backfill");
+                let remedy = format!("look for its workflow, and use `{backfill}`");
+                self.warn("schedule", &id, &problem, &remedy);
+                Ok(())
+            }
+            closed => closed,
+        }
     }
 
     /// Waits until the wall clock is early in a second. Actions are due at whole seconds, and none must fall

@@ -16,7 +16,7 @@ use crate::finish::REASON;
 use crate::run_checks::author;
 use crate::runs::{Run, decoded};
 use crate::server::{Server, request};
-use crate::{Migration, Result};
+use crate::{Error, Migration, Result};
 
 /// The most generations of a family that are followed. It ends a cycle in what the source says.
 pub(crate) const GENERATIONS_MAX: usize = 100;
@@ -41,7 +41,7 @@ impl Server {
         ));
 
         let mut last = None;
-        while let Some(event) = listed.try_next().await? {
+        while let Some(event) = listed.try_next().await.map_err(Error::missing_as_damage)? {
             last = Some(event);
         }
         Ok(decoded(last.as_slice()).next())
