@@ -87,7 +87,9 @@ class Trip:
             await kill_command(relay, migrate, [*CUTOVER, *replace], IMPORT, after=self._runs // 2)
 
             # One invocation outlasts the node's restart, and is killed between the two schedules.
-            restart = relay.then(IMPORT, self._restart, after=self._runs // 4, times=1)
+            # Of few runs none may be left, since the imports that were under way at the last kill have arrived too.
+            imports_before_restart = self._runs // 4 if self._runs > FEW_RUNS else 0
+            restart = relay.then(IMPORT, self._restart, after=imports_before_restart, times=1)
             await kill_command(relay, migrate, [*CUTOVER, *replace], IMPORT, when=about("temporal-sys-scheduler"), after=1)
             assert restart.hits
 
