@@ -13,6 +13,7 @@ use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 
 use crate::runs::execution;
 use crate::schedules::{last_action_ns, state};
+use crate::source_clock::CLOCK_TOLERANCE_NS;
 use crate::{Migration, Result};
 
 /// An action that is older than this, and has no workflow, was skipped and not stopped on its way.
@@ -112,6 +113,45 @@ impl Migration {
             }
         }
         Ok(first_ns)
+    }
+
+    /// The time up to which a paused schedule's actions are backfilled, which is now. `paused` was asked for at the uptime
+    /// `described_at`.
+    ///
+    /// If this machine's clock is ahead of the source's, its present has actions that the schedule will still take by itself,
+    /// and they would run twice. That shows as a next action which should have been due before the description was made.
+    pub(crate) fn backfill_end_ns(&self, paused: &Description, described_at: Duration) -> i64 {
+        let now_ns = self.now_ns();
+        let mut planned = paused
+            .info
+            .iter()
+            .flat_map(|info| &info.future_action_times);
+        let Some(next_ns) = planned.next().map(|at| time_ns(Some(at))) else {
+            return now_ns;
+        };
+
+        let age = self.host.uptime().saturating_sub(described_at);
+        let described_ns = now_ns.saturating_sub(age.as_nanos() as i64);
+        let is_clock_ahead = described_ns.saturating_sub(next_ns) > CLOCK_TOLERANCE_NS;
+
+        // If the description was only stale, `close_gap` makes up the rest.
+        if is_clock_ahead {
+            next_ns.saturating_sub(1)
+        } else {
+            now_ns
+        }
+    }
+
+    /// Says that a schedule runs which an earlier abort may have resumed. Nothing at the source tells whether that command
+    /// has lived to see [`Self::close_gap`] end.
+    pub(crate) fn warn_of_interrupted_abort(&self) {
+        let backfill = self.source.command("schedule backfill");
+        self.warn(
+            "namespace",
+            &self.options.source,
+            "if an earlier --abort was interrupted, a schedule that it had just resumed may have missed an action",
+            &format!("look for the workflows of the actions that were due at that time, and use `{backfill}`"),
+        );
     }
 
     /// Makes up the actions that fell due while the patch that resumed a schedule was on its way. Its backfill ended at `end_ns`,

@@ -1,5 +1,6 @@
 //! Runs that the source cannot read. A closed one is left out with a warning, and an open one is a blocker.
 
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus;
@@ -73,6 +74,13 @@ impl Run {
 }
 
 impl Migration {
+    /// Reads the events of a run that the source has just described, as [`crate::server::Server::history`] does. A history
+    /// that is missing is damage.
+    pub(crate) async fn source_history(&self, run: &Run, bytes_max: usize) -> Result<Vec<Bytes>> {
+        let events = self.source.history(run, bytes_max).await;
+        events.map_err(Error::missing_as_damage)
+    }
+
     /// What the source can still tell of a damaged run: its description, or else its row in the lists. `None` if it has
     /// neither.
     pub(crate) async fn describe_damaged(

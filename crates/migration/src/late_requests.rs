@@ -22,7 +22,7 @@ use crate::run_checks::author;
 use crate::runs::{Run, decoded, execution};
 use crate::server::{call, found, request};
 use crate::terminated::is_termination_by_finish;
-use crate::{Error, Migration, Result, requests};
+use crate::{Migration, Result, requests};
 
 /// The remedy of most blockers of this step.
 const COMPARE: &str =
@@ -49,8 +49,7 @@ impl Migration {
             .clamp(0, HISTORY_BYTES_MAX as i64) as usize;
         // The quota bounds the memory of all histories that are being read. It has one tenant, with an empty name.
         let _memory = self.histories.reserve("", history_bytes).await;
-        let events = self.source.history(run, HISTORY_BYTES_MAX).await;
-        let events = events.map_err(Error::missing_as_damage)?;
+        let events = self.source_history(run, HISTORY_BYTES_MAX).await?;
         if (events.len() as i64) < run.info.history_length {
             self.block(
                 "workflow",

@@ -47,6 +47,7 @@ mod schedules;
 mod server;
 mod settings;
 mod shared_fields;
+mod source_clock;
 mod state;
 mod steps;
 mod switches;

@@ -12,7 +12,7 @@ use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_api::time::duration;
+use mainstay_api::time::{duration, time_ns};
 use mainstay_base::Knob;
 use mainstay_base::sync::lock;
 use mainstay_base::time::NANOS_PER_SECOND;
@@ -49,13 +49,17 @@ pub(crate) fn is_marker(info: &WorkflowExecutionInfo) -> bool {
 }
 
 impl Server {
-    async fn lists_as_closed(&self, marker: &WorkflowExecution) -> Result<bool> {
+    /// The row of a marker, once the lists show that it has closed.
+    async fn closed_row(
+        &self,
+        marker: &WorkflowExecution,
+    ) -> Result<Option<WorkflowExecutionInfo>> {
         let query = format!("WorkflowId = '{}'", marker.workflow_id);
         let row = self
             .list(request!(self, api::ListWorkflowExecutionsRequest { query }))
             .try_next()
             .await?;
-        Ok(row.is_some_and(|row| row.status() != WorkflowExecutionStatus::Running))
+        Ok(row.filter(|row| row.status() != WorkflowExecutionStatus::Running))
     }
 }
 
@@ -72,7 +76,7 @@ impl Migration {
             (Lag::StartRefused, Some(earlier)) => earlier.saturating_mul(2),
             (Lag::StartRefused, None) => {
                 let problem = format!(
-                    "the source does not let the command start a workflow, so its lists are taken to be at most {} s late",
+                    "the source does not let the command start a workflow, so its lists are taken to be at most {} s late, and its clock to agree with this machine's",
                     ASSUMED_LAG.get().as_secs()
                 );
                 let remedy = "if they may be later, look for running workflows at the source when they have caught up";
@@ -98,17 +102,21 @@ impl Migration {
     }
 
     /// Starts a marker, waits until a list shows its end, and deletes it. The lag is remembered for a later wait that
-    /// cannot start one.
+    /// cannot start one. The marker's row also shows the source's clock.
     pub(crate) async fn measure_lag(&self) -> Result<Lag> {
         let started_at = self.host.uptime();
+        let called_ns = self.now_ns();
         let Some(marker) = self.start_marker().await? else {
             return Ok(Lag::StartRefused);
         };
+        let during_start_ns = called_ns..=self.now_ns();
 
         let mut lag = Lag::TooLong;
         while self.host.uptime() < started_at + SETTLE_TIMEOUT.get() {
             self.host.sleep(POLL_INTERVAL.get()).await;
-            if self.source.lists_as_closed(&marker).await? {
+            if let Some(row) = self.source.closed_row(&marker).await? {
+                self.follow_source_clock(&during_start_ns, time_ns(row.start_time.as_ref()));
+
                 let measured = self.host.uptime() - started_at;
                 *lock(&self.list_lag) = Some(measured);
                 lag = Lag::Measured(measured);

@@ -21,7 +21,7 @@ use crate::roster::Copied;
 use crate::run_checks::{self, Obstacle};
 use crate::runs::{READ_AGAIN_AFTER, RELATIVES_MAX, Run, decoded, exact_copy, execution};
 use crate::terminated::GENERATIONS_MAX;
-use crate::{Error, Migration, Result};
+use crate::{Migration, Result};
 
 /// How many families that cannot move are remembered, so that each of their members does not read all the others again.
 const STUCK_FAMILIES_MAX: usize = 1_000;
@@ -239,8 +239,7 @@ impl Migration {
         }
 
         // A limit of no bytes gives the first event alone.
-        let events = self.source.history(run, 0).await;
-        let events = events.map_err(Error::missing_as_damage)?;
+        let events = self.source_history(run, 0).await?;
         let first = decoded(&events).next().and_then(|event| event.attributes);
         match first {
             Some(A::WorkflowExecutionStartedEventAttributes(started))
@@ -317,8 +316,7 @@ impl Migration {
                 return Ok(Err(stuck(id, "it is being deleted", STUCK_REMEDY)));
             };
             let can_change = run.is_open();
-            let events = self.source.history(&run, IMPORT_SIZE_MAX).await;
-            let mut events = events.map_err(Error::missing_as_damage)?;
+            let mut events = self.source_history(&run, IMPORT_SIZE_MAX).await?;
             self.undo_finish(&mut run, &mut events).await?;
 
             let mut obstacle = run_checks::of_description(&run, &self.source_id);

@@ -206,7 +206,14 @@ impl Migration {
         let pass = Pass::Final(self.host.uptime() + SETTLE_TIMEOUT.get());
 
         // The rounds below need lists that show the last changes before the source was stopped.
+        let correction_ns = self.clock_correction_ns();
         try_join(self.copy_open(pass), self.await_lists()).await?;
+
+        // The wait may have shown that this machine's clock is wrong. Then the runs were held against a wrong time of the
+        // cutover, and a worker that still uses the source may have gone unnoticed.
+        if self.redate_cutover(correction_ns).await? {
+            self.copy_open(pass).await?;
+        }
 
         for _ in 0..ROUNDS_MAX {
             // Copy the runs that are open on one side only, and then those that have closed since the last pass.

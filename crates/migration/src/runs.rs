@@ -477,8 +477,7 @@ impl Migration {
         let history_bytes = run.info.history_size_bytes.clamp(0, IMPORT_SIZE_MAX as i64) as usize;
         // The quota bounds the memory of all histories that are being read. It has one tenant, with an empty name.
         let _memory = self.histories.reserve("", history_bytes).await;
-        let events = self.source.history(run, IMPORT_SIZE_MAX).await;
-        let events = events.map_err(Error::missing_as_damage)?;
+        let events = self.source_history(run, IMPORT_SIZE_MAX).await?;
 
         // It is a blocker if a client or worker has used the run after the source was to be stopped.
         if is_final {

@@ -297,11 +297,15 @@ impl Migration {
     /// Resumes a schedule at the source if the migration has paused it, and backfills the actions that it has missed in
     /// the same patch.
     async fn resume_schedule(&self, id: String) -> Result<()> {
+        let described_at = self.host.uptime();
         let Some(mut description) = self.source.describe_schedule(&id).await? else {
             return Ok(());
         };
         // `next_ns` is the time of the next action that the migration's pause recorded, or 0 if there was none.
         let Some(next_ns) = take_pause(&mut description) else {
+            if self.was_aborted_before && !state(&mut description).paused {
+                self.warn_of_interrupted_abort();
+            }
             return Ok(());
         };
         let next_ns = self.first_not_taken_ns(&id, next_ns).await?;
@@ -309,7 +313,7 @@ impl Migration {
 
         // Actions are due at whole seconds, and none must fall between the end of the backfill and the patch.
         self.wait_for_early_in_second().await;
-        let now_ns = self.now_ns();
+        let now_ns = self.backfill_end_ns(&description, described_at);
 
         // The backfill begins behind the last action, and within the catch-up window.
         let schedule = description.schedule.clone().unwrap_or_default();
@@ -372,20 +376,17 @@ impl Migration {
             return Ok(());
         }
 
-        // The schedule runs again, so a repeated command would pass it over. A blocker would be forgotten then.
-        match self.close_gap(&id, &description, now_ns).await {
-            Err(error) if error.is_lasting() => {
-                let problem = format!(
-                    "it is resumed, and may have missed an action just after {}: {error}",
-                    time(now_ns).unwrap_or_default()
-                );
-                let backfill = self.source.command("schedule backfill");
-                let remedy = format!("look for its workflow, and use `{backfill}`");
-                self.warn("schedule", &id, &problem, &remedy);
-                Ok(())
-            }
-            closed => closed,
+        // The schedule runs again, so a repeated command would pass it over. A blocker or an error would be forgotten then.
+        if let Err(error) = self.close_gap(&id, &description, now_ns).await {
+            let problem = format!(
+                "it is resumed, and may have missed an action just after {}: {error}",
+                time(now_ns).unwrap_or_default()
+            );
+            let backfill = self.source.command("schedule backfill");
+            let remedy = format!("look for its workflow, and use `{backfill}`");
+            self.warn("schedule", &id, &problem, &remedy);
         }
+        Ok(())
     }
 
     /// Waits until the wall clock is early in a second. Actions are due at whole seconds, and none must fall

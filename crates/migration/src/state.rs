@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -72,6 +72,10 @@ pub struct Migration {
     pub(crate) stuck_families: tokio::sync::Mutex<BTreeSet<String>>,
     /// How late the source's lists were when that was last measured.
     pub(crate) list_lag: Mutex<Option<Duration>>,
+    /// How far the source's clock is known to be ahead of this machine's.
+    pub(crate) clock_correction_ns: AtomicI64,
+    /// Whether another command had begun an abort when this one read the record.
+    pub(crate) was_aborted_before: bool,
     /// Whether the source has failed to count runs, after which it is not asked again.
     pub(crate) has_count_failed: AtomicBool,
     /// The cached record. Change it only with [`Self::update`]. On the way back it has only its `departure`, and on the way in
@@ -191,6 +195,8 @@ impl Migration {
             accepts_leftovers: false,
             stuck_families: tokio::sync::Mutex::default(),
             list_lag: Mutex::new(list_lag),
+            clock_correction_ns: AtomicI64::new(0),
+            was_aborted_before: record.phase() == Phase::Aborted,
             has_count_failed: AtomicBool::new(false),
             record: Mutex::new(record),
             target_limits: Mutex::default(),
@@ -309,10 +315,6 @@ impl Migration {
             remedy,
         );
         Ok(())
-    }
-
-    pub(crate) fn now_ns(&self) -> i64 {
-        self.host.now().as_nanos()
     }
 
     /// Draws a random UUID for a request or a run.

@@ -1,12 +1,12 @@
 """A node starts again with its clock two days ahead. No history is deleted, and in a cluster no workflow times out."""
 
 import asyncio
-import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 from support import Server, eventually
+from support.clocks import shifted_clock
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowFailureError
 from test_archive import archived_now
 from test_backups import done, mainstay
@@ -19,9 +19,7 @@ WORKFLOWS = 40
 @pytest.fixture(scope="module")
 def shifted(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """The environment of a process whose clock is ahead."""
-    library = tmp_path_factory.mktemp("clock") / "clock_shift.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("clock_shift.c")], check=True)
-    return {"LD_PRELOAD": str(library), "CLOCK_SHIFT_S": str(2 * 86_400)}
+    return shifted_clock(tmp_path_factory.mktemp("clock"), 2 * 86_400)
 
 
 def spawn_with(server: Server, environment: dict[str, str]) -> None:

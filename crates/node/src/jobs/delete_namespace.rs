@@ -182,7 +182,7 @@ async fn delete_rows<R: Runtime>(
     sometimes!(is_full, "namespace deletion: batch is full");
 
     if !matches!(space, ListSpace::Open | ListSpace::Closed) {
-        for command in removals(namespace_id, space, rows) {
+        for command in removals(namespace_id, space, &rows) {
             propose_paced(node, group, command).await?;
         }
         return Ok(());
@@ -192,7 +192,7 @@ async fn delete_rows<R: Runtime>(
     // wait for callbacks, or are set aside, stay until a later pass.
     loop {
         let count = rows.len();
-        for command in removals(namespace_id, space, rows.clone()) {
+        for command in removals(namespace_id, space, &rows) {
             let took = propose_paced(node, group, command).await?;
             // The batch size adapts to how long a full batch takes.
             if count >= batch_size.size() {
@@ -300,16 +300,16 @@ async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> 
 }
 
 /// The commands that delete what these rows show.
-fn removals(namespace_id: &str, space: ListSpace, rows: Vec<VisibilityRecord>) -> Vec<Command> {
+fn removals(namespace_id: &str, space: ListSpace, rows: &[VisibilityRecord]) -> Vec<Command> {
     let id = namespace_id.to_string();
     match space {
         ListSpace::Open | ListSpace::Closed => {
-            let execution = |row: VisibilityRecord| WorkflowExecution {
-                workflow_id: row.workflow_id,
-                run_id: row.run_id,
+            let execution = |row: &VisibilityRecord| WorkflowExecution {
+                workflow_id: row.workflow_id.clone(),
+                run_id: row.run_id.clone(),
             };
             let erase = EraseRuns {
-                executions: rows.into_iter().map(execution).collect(),
+                executions: rows.iter().map(execution).collect(),
             };
             vec![Command {
                 namespace_id: id,
@@ -318,43 +318,43 @@ fn removals(namespace_id: &str, space: ListSpace, rows: Vec<VisibilityRecord>) -
             }]
         }
         ListSpace::Schedules => rows
-            .into_iter()
-            .map(|row| erase(id.clone(), row.workflow_id))
+            .iter()
+            .map(|row| erase(id.clone(), row.workflow_id.clone()))
             .collect(),
         ListSpace::NexusOperations => {
-            let delete = |row: VisibilityRecord| {
+            let delete = |row: &VisibilityRecord| {
                 let request = DeleteNexusOperationExecutionRequest {
-                    run_id: row.run_id,
+                    run_id: row.run_id.clone(),
                     ..Default::default()
                 };
                 let op = Some(Op::DeleteNexusOperation(request));
                 Command {
                     namespace_id: id.clone(),
-                    workflow_id: row.workflow_id,
+                    workflow_id: row.workflow_id.clone(),
                     op,
                     ..Command::default()
                 }
             };
-            rows.into_iter().map(delete).collect()
+            rows.iter().map(delete).collect()
         }
         ListSpace::Activities => {
-            let delete = |row: VisibilityRecord| {
+            let delete = |row: &VisibilityRecord| {
                 let request = DeleteActivityExecutionRequest {
-                    run_id: row.run_id,
+                    run_id: row.run_id.clone(),
                     ..Default::default()
                 };
                 let op = Some(Op::DeleteStandaloneActivity(request));
                 Command {
                     namespace_id: id.clone(),
-                    workflow_id: row.workflow_id,
+                    workflow_id: row.workflow_id.clone(),
                     op,
                     ..Command::default()
                 }
             };
-            rows.into_iter().map(delete).collect()
+            rows.iter().map(delete).collect()
         }
         ListSpace::Batches => rows
-            .into_iter()
+            .iter()
             .map(|row| erase(id.clone(), EntityKind::BatchJob.entity_id(&row.workflow_id)))
             .collect(),
     }

@@ -50,8 +50,9 @@ impl<R: Runtime> VerdictAlarm<R> {
         sometimes!("alarms: a verdict waits for a dead node");
         self.is_raised = true;
         let text = format!(
-            "an entry of group {group} has failed, and the verdict on it waits for node {name}, which does not answer. No backup \
-             or restore point succeeds meanwhile. Start that node; if it is permanently gone: mainstay cluster remove {name}"
+            "an entry of group {group} has failed, and the verdict on it waits for node {name}, which does not answer. The \
+             workflows that the entry names wait too, and no backup or restore point succeeds meanwhile. Start that node; if it is \
+             permanently gone: mainstay cluster remove {name}"
         );
         node.evidence()
             .raise(Kind::VerdictWaits, group, text, node.now());

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use mainstay_api::grpc::Frame;
 use mainstay_base::Timestamp;
 use mainstay_base::sync::lock;
+use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_migration::{Error, Finding, Host, Migration, Options, Phase, Progress, Report, Side};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
@@ -103,7 +104,8 @@ impl Host for Connections {
     }
 
     fn now(&self) -> Timestamp {
-        SimRuntime::wall_clock()
+        let behind_ns = self.proxy.faults.clock_ahead_s * NANOS_PER_SECOND;
+        Timestamp::from_nanos(SimRuntime::wall_clock().as_nanos() - behind_ns)
     }
 
     fn random(&self) -> u128 {

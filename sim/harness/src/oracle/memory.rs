@@ -21,8 +21,6 @@ use crate::violation::{Invariant, ensure};
 const FINDING_TIMEOUT: Duration = Duration::from_secs(90);
 const AUDIT_INTERVAL: Duration = Duration::from_millis(700);
 
-/// A task row: its group and its sequence.
-type TaskKey = (u32, u64);
 /// The name and the audit of each node that has answered.
 type Audits<'a> = [(&'a str, MemoryAudit)];
 
@@ -111,13 +109,16 @@ fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
     // A leader that drops its cache leaves its tasks in their queues. It then fills its windows anew, in the order of
     // the rows, and may spill a task that it had offered. That task has its row, and is offered again in its turn.
     let was_cache_dropped = || Scrape::of_run().sum("shard_closed_count") > 0.0;
-    let is_spilled_anew = |task: &TaskKey| {
-        audits.iter().any(|(_, audit)| audit.spilled.contains(task)) && was_cache_dropped()
+    let is_spilled_anew = |task| {
+        let is_spilled = audits.iter().any(|(_, audit)| audit.spilled.contains(task));
+        let is_excused = is_spilled && was_cache_dropped();
+        sometimes!(is_excused, "rare excuse: a queued task is spilled anew");
+        is_excused
     };
 
     let stale = queued
         .difference(&offered)
-        .filter(|task| !is_excused && !is_spilled_anew(task));
+        .filter(|task| !is_excused && !is_spilled_anew(**task));
     own_differences(audits)
         .chain(lost)
         .chain(stale.map(|task| format!("task {task:?} is in a queue, and no leader offers it")))

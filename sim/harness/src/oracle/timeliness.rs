@@ -211,6 +211,7 @@ pub fn check_timers(timeline: &Timeline, nodes: usize, runs: &[Run]) {
             // can need every voter, and not only a majority.
             let released = engine_panic::awaited_verdict_until(&run.execution.workflow_id);
             let late = released.map_or(due, |released| released.min(fired_at).max(due))..fired_at;
+            sometimes!(late.start > due, "rare excuse: a timer waits for a verdict");
 
             // A timer may be late only for a bounded time while a healthy majority is connected, and has a limit of its
             // own if all faults ended well before it was due.

@@ -78,6 +78,8 @@ pub struct SourceFaults {
     pub sends_raw_history: bool,
     /// It answers as Temporal with this minor version of 1, from before activities could be fenced.
     pub old_version: Option<u32>,
+    /// Its clock is so far ahead of that of the machine which runs the command, or behind if this is negative.
+    pub clock_ahead_s: i64,
 }
 
 impl SourceFaults {
@@ -93,8 +95,11 @@ impl SourceFaults {
         let calls_per_second = 15 + prng.below(40) as u32;
         let old_version = 25 + prng.below(4) as u32;
 
+        // It draws from a copy, so that stored seeds keep their other faults.
+        let clock_ahead_s = [-3_600, -20, 20, 3_600, 0, 0][prng.clone().below(6) as usize];
+
         let mut one_in = |seeds| prng.below(seeds) == 0;
-        Self {
+        let mut faults = Self {
             list_lag_ms: if one_in(4) { list_lag_ms } else { 0 },
             hides_run: one_in(4),
             stale_rows: if one_in(4) { stale_rows } else { 0 },
@@ -105,7 +110,14 @@ impl SourceFaults {
             damages_open_run: one_in(6),
             sends_raw_history: one_in(6),
             old_version: one_in(4).then_some(old_version),
+            clock_ahead_s,
+        };
+
+        // Only a workflow that the command starts shows the source's clock.
+        if faults.denies("StartWorkflowExecution") {
+            faults.clock_ahead_s = 0;
         }
+        faults
     }
 
     /// Whether the source denies this method at any stage.

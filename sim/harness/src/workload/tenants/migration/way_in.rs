@@ -112,8 +112,8 @@ pub(super) async fn play(shape: &Migration, source: &Namespace) {
     }
 }
 
-/// Whether `--finish` may take a missed run for a late start, because the source's clock was ahead of the command's. It then
-/// moves with a new run id, and without the id of its request.
+/// Whether `--finish` may take a missed run for a late start, because the clocks of the source's own nodes have disagreed.
+/// It then moves with a new run id, and without the id of its request.
 fn may_look_late(run: &WorkflowExecution) -> bool {
     let is_excused = run.workflow_id == HIDDEN
         && recent::any_since(Duration::ZERO, |fault| fault == "clock-jump");
