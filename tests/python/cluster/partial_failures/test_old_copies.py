@@ -1,6 +1,7 @@
 """Node A starts from an old copy of its directory while B is behind, so that only C has the latest acknowledged writes."""
 
 import asyncio
+import re
 import shutil
 import time
 from collections.abc import AsyncIterator
@@ -129,6 +130,8 @@ async def test_lost_writes_are_reported_and_can_be_imported(nodes: NamespacedNod
     assert await missing(client, lost) == lost[1:]
     await import_all(nodes, kept)
     nodes.servers[C].spawn()
+    await nodes.await_whole()
+    clear_alarms_of_loss(nodes)
     await nodes.await_recovery()
     client = await nodes.client(C)
     async with a_worker(client, QUEUE, [Gate], []):
@@ -136,6 +139,14 @@ async def test_lost_writes_are_reported_and_can_be_imported(nodes: NamespacedNod
         for handle in handles:
             await handle.signal(Gate.open)
         assert await asyncio.wait_for(asyncio.gather(*(handle.result() for handle in handles)), 60) == ["ended"] * len(handles)
+
+
+def clear_alarms_of_loss(nodes: NamespacedNodes) -> None:
+    """An alarm stays until the operator clears it, with the command that `cluster check` names."""
+    alarm_ids = re.findall(rf"{LOSS}.* mainstay cluster clear-alarm (\w+)", nodes.check(A)[1])
+    assert alarm_ids
+    for alarm_id in alarm_ids:
+        done(nodes.command("clear-alarm", alarm_id, asked=A))
 
 
 async def import_by_id(nodes: NamespacedNodes, kept: Path, workflow_id: str) -> None:
