@@ -8,7 +8,7 @@ use mainstay_api::temporal::schedule::v1::{
     BackfillRequest, SchedulePatch, schedule_action::Action,
 };
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::EntityKind::{Activity, Schedule, Workflow};
+use mainstay_base::EntityKind::{Activity, NexusOperation, Schedule, Workflow};
 use mainstay_base::features::PACED_ERASURE;
 use mainstay_engine::{Table, standalone_activity};
 
@@ -226,6 +226,49 @@ fn large_runs_expire_over_several_entries() {
             count_existing(&machine, &executions)
         });
         assert_eq!(remaining, expected, "at level {level}");
+    }
+}
+
+#[test]
+fn large_standalone_activities_and_operations_expire_over_several_entries() {
+    let reason = "x".repeat(1_500_000);
+    let terminate_activity =
+        Op::TerminateStandaloneActivity(api::TerminateActivityExecutionRequest {
+            reason: reason.clone(),
+            ..Default::default()
+        });
+    let terminate_operation =
+        Op::TerminateNexusOperation(api::TerminateNexusOperationExecutionRequest {
+            reason,
+            ..Default::default()
+        });
+
+    for (kind, terminate) in [
+        (Activity, terminate_activity),
+        (NexusOperation, terminate_operation),
+    ] {
+        let mut machine = Machine::at(PACED_ERASURE);
+        let entity_ids: Vec<String> = (0..10)
+            .map(|number| kind.entity_id(&number.to_string()))
+            .collect();
+        for id in &entity_ids {
+            let start = ids::start(kind, "r", Default::default(), Default::default());
+            machine.apply(id, start).0.unwrap();
+            machine.apply(id, terminate.clone()).0.unwrap();
+            machine.now_ns += 1;
+        }
+        machine.now_ns += 100_000 * INTERVAL_NS;
+
+        let remaining = [(); 3].map(|()| {
+            fire(&mut machine);
+            let rows_of = |id: &String| machine.store.rows.get(&Machine::entity(id));
+            entity_ids
+                .iter()
+                .filter_map(rows_of)
+                .filter(|rows| !rows.is_empty())
+                .count()
+        });
+        assert_eq!(remaining, [6, 2, 0], "{kind:?}");
     }
 }
 
