@@ -61,7 +61,7 @@ async def test_what_a_deep_failure_had_stopped_goes_on(tmp_path: Path, is_cluste
     try:
         await asyncio.to_thread(start, nodes)
         archives = mainstay("backup", "start", archive, "--address", nodes[0].address).returncode == 0
-        assert archives or "0.1.0" in done(mainstay("cluster", "status", "-o", "json", "--address", nodes[0].address))
+        assert archives or level_of(version_of(OLD)) == 1, "only the first release has no archives"
         if archives:
             await asyncio.to_thread(archived_now, nodes[0].address)
         with grpc.insecure_channel(nodes[0].address, raw_calls.OPTIONS) as channel:
