@@ -50,6 +50,8 @@ SHOWN_DIFFERENTLY = [
            is_a_moment_apart),
     Reason(VERSION_ROW + r"\.drainage_info\.last_(changed|checked)_time", "Temporal shows times of a drainage that has no status.",
            lambda it: not it.holder.status),
+    Reason(r"deployment row\.\w+_version_summary\.drainage_status", "Temporal's row has it only in `drainage_info`. Mainstay also fills this deprecated field.",
+           lambda it: not it.before and it.after == it.holder.drainage_info.status),
     Reason(r".*\.drainage_info\.last_checked_time", "Temporal's row lags behind the version's own description, and the target goes on checking.",
            lambda it: 0 < it.before < it.after),
     Reason(r"deployment\.worker_deployment_info\.routing_config_update_state", "In Mainstay a routing takes effect at once."),

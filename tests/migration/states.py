@@ -295,7 +295,10 @@ def schedules(client: PlainClient, minor: int) -> None:
 def versions(client: PlainClient, minor: int) -> None:
     """Leaves the versions `drained`, `old` (draining), `new` (current), `next` (ramping) and `idle` (inactive)."""
     queues = {("Workflow", "orders"), ("Workflow", "moving"), ("Activity", "mail")}
-    register(client, {"drained": queues, "old": queues, "new": queues, "next": {("Nexus" if minor >= 28 else "Activity", "other")}, "idle": {("Activity", "other")}})
+    register(client, {"old": queues, "new": queues, "next": {("Nexus" if minor >= 28 else "Activity", "other")}, "idle": {("Activity", "other")}})
+
+    # The deployment's row shows the latest version, so that must be the same one in every run.
+    register(client, {"drained": queues})
     client.call("UpdateWorkerDeploymentVersionMetadata", version=f"{DEPLOYMENT}.old", upsert_entries={"ticket": value(7)}, identity="operator")
     for build in ("drained", "old"):
         route(client, build)
