@@ -32,6 +32,10 @@ def describe(client: PlainClient, name: str) -> Message:
     return client.call("DescribeWorkflowExecution", execution={"workflow_id": name})
 
 
+def run_id(client: PlainClient, name: str) -> str:
+    return describe(client, name).workflow_execution_info.execution.run_id
+
+
 def is_open(client: PlainClient, name: str) -> bool:
     return not describe(client, name).workflow_execution_info.HasField("close_time")
 

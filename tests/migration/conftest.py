@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import grpc
 import pytest
 from clusters import SETTINGS_FLAGS, Command, importing_temporal, source_of
+from grpc_relay import Relay
 from plain_client import PlainClient
 from support import Server, succeeds, until
 from way_back import destination, ends  # noqa: F401
@@ -28,6 +29,13 @@ def importer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     """A real Temporal for the way back."""
     with importing_temporal("1.32", tmp_path_factory.mktemp("importer")) as server:
         yield server
+
+
+@pytest.fixture
+def relay(source: Server) -> Iterator[Relay]:
+    """Stands before the source. A file whose commands are to go through it has a `migrate` of its own."""
+    with Relay(source) as relay:
+        yield relay
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 import time
-from collections.abc import Iterator
 
 import grpc
 import pytest
@@ -17,12 +16,6 @@ from support import Server, until
 from support.long_suite import long
 
 FENCE = "UpdateTaskQueueConfig"
-
-
-@pytest.fixture
-def relay(source: Server) -> Iterator[Relay]:
-    with Relay(source) as relay:
-        yield relay
 
 
 @pytest.fixture

@@ -2,11 +2,10 @@
 
 import asyncio
 import os
-from collections.abc import Iterator
 
 import grpc
 import pytest
-from by_hand import await_listed, decide, describe, events, is_open, refused, signal, start, start_child
+from by_hand import await_listed, decide, describe, events, is_open, refused, run_id, signal, start, start_child
 from clusters import CUTOVER, Command
 from grpc_relay import Call, Forward, Relay, about
 from lists import late_lists, late_schedules, missing_row, stale_row
@@ -19,18 +18,8 @@ RELEASED = os.environ.get("MAINSTAY_RELEASED_BIN")
 
 
 @pytest.fixture
-def relay(source: Server) -> Iterator[Relay]:
-    with Relay(source) as relay:
-        yield relay
-
-
-@pytest.fixture
 def migrate(old: PlainClient, relay: Relay, target: Server) -> Command:
     return Command(relay.address, target.address, "-n", old.namespace)
-
-
-def run_id(client: PlainClient, name: str) -> str:
-    return describe(client, name).workflow_execution_info.execution.run_id
 
 
 def terminate(client: PlainClient, name: str, **fields: object) -> None:

@@ -1,6 +1,5 @@
 """What a migration cannot finish is named, and does not keep it from ending."""
 
-from collections.abc import Iterator
 
 import grpc
 import pytest
@@ -12,12 +11,6 @@ from plain_client import PlainClient
 from support import Server, until
 from support.long_suite import long
 from versions_by_hand import DEPLOYMENT, decide_as, register, route, start_on
-
-
-@pytest.fixture
-def relay(source: Server) -> Iterator[Relay]:
-    with Relay(source) as relay:
-        yield relay
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from itertools import pairwise
 import grpc
 import pytest
 from billing import create_endpoint
-from by_hand import decide, describe, events, is_open, refused, signal, start, start_child
+from by_hand import decide, describe, events, is_open, refused, run_id, signal, start, start_child
 from clusters import CUTOVER, Command
 from grpc_relay import Call, Forward, about
 from load import connect
@@ -23,10 +23,6 @@ from way_back import Ends, actions, create_schedule, has_run
 
 FAILURE = {"message": "no", "application_failure_info": {"next_retry_delay": {"seconds": 1_000}}}
 JSON = {"encoding": b"json/plain"}
-
-
-def run_id(client: PlainClient, name: str) -> str:
-    return describe(client, name).workflow_execution_info.execution.run_id
 
 
 def poll(client: PlainClient, queue: str, **fields: object) -> object:

@@ -13,7 +13,6 @@ use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 
 use crate::runs::execution;
 use crate::schedules::{last_action_ns, state};
-use crate::source_clock::CLOCK_TOLERANCE_NS;
 use crate::{Migration, Result};
 
 /// An action that is older than this, and has no workflow, was skipped and not stopped on its way.
@@ -115,30 +114,22 @@ impl Migration {
         Ok(first_ns)
     }
 
-    /// The time up to which a paused schedule's actions are backfilled, which is now. `paused` was asked for at the uptime
-    /// `described_at`.
+    /// The time up to which a paused schedule's actions are backfilled. It must not be ahead of the source's clock: the
+    /// schedule would take the actions in between once more by itself.
     ///
-    /// If this machine's clock is ahead of the source's, its present has actions that the schedule will still take by itself,
-    /// and they would run twice. That shows as a next action which should have been due before the description was made.
-    pub(crate) fn backfill_end_ns(&self, paused: &Description, described_at: Duration) -> i64 {
+    /// If that clock is not known, only the time before the next planned action is sure to be safe, and [`Self::close_gap`]
+    /// makes up the rest. That is the second choice: Temporal does not move the plan of a paused schedule on, so the whole
+    /// pause is then made up by a second patch, which an interrupted command never sends.
+    pub(crate) fn backfill_end_ns(&self, paused: &Description, is_clock_known: bool) -> i64 {
         let now_ns = self.now_ns();
-        let mut planned = paused
-            .info
-            .iter()
-            .flat_map(|info| &info.future_action_times);
-        let Some(next_ns) = planned.next().map(|at| time_ns(Some(at))) else {
+        if is_clock_known {
             return now_ns;
-        };
+        }
 
-        let age = self.host.uptime().saturating_sub(described_at);
-        let described_ns = now_ns.saturating_sub(age.as_nanos() as i64);
-        let is_clock_ahead = described_ns.saturating_sub(next_ns) > CLOCK_TOLERANCE_NS;
-
-        // If the description was only stale, `close_gap` makes up the rest.
-        if is_clock_ahead {
-            next_ns.saturating_sub(1)
-        } else {
-            now_ns
+        let info = paused.info.as_ref();
+        match info.and_then(|info| info.future_action_times.first()) {
+            Some(next) => now_ns.min(time_ns(Some(next)).saturating_sub(1)),
+            None => now_ns,
         }
     }
 

@@ -124,7 +124,12 @@ impl Migration {
             }
         }
 
-        // A marker that stays does no harm: it has closed, no pass copies it, and the retention removes it.
+        self.delete_marker(marker).await;
+        Ok(lag)
+    }
+
+    /// Tries to delete a marker. One that stays does no harm: it closes by itself, no pass copies it, and the retention removes it.
+    pub(crate) async fn delete_marker(&self, marker: WorkflowExecution) {
         let delete = request!(
             self.source,
             api::DeleteWorkflowExecutionRequest {
@@ -132,11 +137,10 @@ impl Migration {
             }
         );
         let _deleted = self.briefly(self.source.call(&delete)).await;
-        Ok(lag)
     }
 
     /// Returns `None` if the source refuses the start.
-    async fn start_marker(&self) -> Result<Option<WorkflowExecution>> {
+    pub(crate) async fn start_marker(&self) -> Result<Option<WorkflowExecution>> {
         let request_id = self.new_id();
         let workflow_id = format!("{MARKER}-{request_id}");
         let started = call!(

@@ -205,8 +205,9 @@ impl Migration {
         let listed_until_ns = self.source_time().await?;
         let pass = Pass::Final(self.host.uptime() + SETTLE_TIMEOUT.get());
 
-        // The rounds below need lists that show the last changes before the source was stopped.
         let correction_ns = self.clock_correction_ns();
+
+        // The rounds below need lists that show the last changes before the source was stopped.
         try_join(self.copy_open(pass), self.await_lists()).await?;
 
         // The wait may have shown that this machine's clock is wrong. Then the runs were held against a wrong time of the

@@ -290,14 +290,19 @@ impl Migration {
 
     /// Resumes the source's schedules that the migration has paused.
     pub(crate) async fn resume_schedules(&self) -> Result<()> {
-        self.for_each_source_schedule(&|id| self.resume_schedule(id).boxed())
+        // The clock is read once, and only if a schedule is to be resumed.
+        let clock_reading = self.stay_behind_source_clock().boxed().shared();
+        self.for_each_source_schedule(&|id| self.resume_schedule(id, clock_reading.clone()).boxed())
             .await
     }
 
     /// Resumes a schedule at the source if the migration has paused it, and backfills the actions that it has missed in
-    /// the same patch.
-    async fn resume_schedule(&self, id: String) -> Result<()> {
-        let described_at = self.host.uptime();
+    /// the same patch. `clock_reading` is [`Self::stay_behind_source_clock`].
+    async fn resume_schedule(
+        &self,
+        id: String,
+        clock_reading: impl Future<Output = bool>,
+    ) -> Result<()> {
         let Some(mut description) = self.source.describe_schedule(&id).await? else {
             return Ok(());
         };
@@ -308,12 +313,13 @@ impl Migration {
             }
             return Ok(());
         };
+        let is_clock_known = clock_reading.await;
         let next_ns = self.first_not_taken_ns(&id, next_ns).await?;
         self.ensure_in_charge().await?;
 
         // Actions are due at whole seconds, and none must fall between the end of the backfill and the patch.
         self.wait_for_early_in_second().await;
-        let now_ns = self.backfill_end_ns(&description, described_at);
+        let now_ns = self.backfill_end_ns(&description, is_clock_known);
 
         // The backfill begins behind the last action, and within the catch-up window.
         let schedule = description.schedule.clone().unwrap_or_default();

@@ -95,8 +95,9 @@ impl SourceFaults {
         let calls_per_second = 15 + prng.below(40) as u32;
         let old_version = 25 + prng.below(4) as u32;
 
-        // It draws from a copy, so that stored seeds keep their other faults.
-        let clock_ahead_s = [-3_600, -20, 20, 3_600, 0, 0][prng.clone().below(6) as usize];
+        // It has a generator of its own, so that stored seeds keep their other faults, and it is independent of them.
+        let mut of_clock = Prng::new(prng.clone().next_u64().into());
+        let clock_ahead_s = [-3_600, -20, 20, 3_600, 0, 0][of_clock.below(6) as usize];
 
         let mut one_in = |seeds| prng.below(seeds) == 0;
         let mut faults = Self {
