@@ -31,12 +31,14 @@ pub enum Reason {
     RunStillOpen,
     /// A request names a search attribute that its namespace does not have. The words are Temporal's.
     UnknownSearchAttribute,
+    /// Work was refused, since its namespace is held for a migration.
+    NamespaceHeld,
 }
 
 impl Reason {
     /// The fixed words by which [`Reason::of`] recognises this reason in an error message. Most messages begin with
-    /// them. That of [`Reason::DeepEntry`] ends with them, and those of [`Reason::RunStillOpen`] and
-    /// [`Reason::UnknownSearchAttribute`] have them after a name.
+    /// them. That of [`Reason::DeepEntry`] ends with them, and those of [`Reason::RunStillOpen`],
+    /// [`Reason::UnknownSearchAttribute`] and [`Reason::NamespaceHeld`] have them after a name.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -61,6 +63,7 @@ impl Reason {
             Self::ReplicaDiverged => "its rows at entry ",
             Self::RunStillOpen => "of the workflow is still open here",
             Self::UnknownSearchAttribute => "has no mapping defined for search attribute",
+            Self::NamespaceHeld => "is held:",
         }
     }
 
@@ -93,9 +96,13 @@ impl Reason {
             return Some(Self::DeepEntry);
         }
 
-        [Self::RunStillOpen, Self::UnknownSearchAttribute]
-            .into_iter()
-            .find(|reason| text.contains(reason.text()))
+        [
+            Self::RunStillOpen,
+            Self::UnknownSearchAttribute,
+            Self::NamespaceHeld,
+        ]
+        .into_iter()
+        .find(|reason| text.contains(reason.text()))
     }
 }
 
@@ -119,6 +126,7 @@ mod tests {
             "its rows at entry 7 are not those of the other replicas",
             "run 0199 of the workflow is still open here",
             "Namespace default has no mapping defined for search attribute Nope",
+            "namespace default is held: the advice of another release",
         ];
         for (number, text) in released.into_iter().enumerate() {
             assert_eq!(

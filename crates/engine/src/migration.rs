@@ -3,6 +3,7 @@
 use mainstay_api::log::{ImportCopy, Reply, import_copy::Change};
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::record::migration_record::Phase;
+use mainstay_base::Reason;
 
 use crate::state::transaction::Transaction;
 use crate::workflow::{copy, keep};
@@ -31,8 +32,9 @@ pub fn ensure_not_held(namespace: &NamespaceRecord) -> Result<(), Error> {
         _ => "it can be read, and begins to work when `mainstay migrate` has opened it",
     };
     Err(Error::Unavailable(format!(
-        "namespace {} is held: {reason}",
-        namespace.name
+        "namespace {} {} {reason}",
+        namespace.name,
+        Reason::NamespaceHeld.text()
     )))
 }
 

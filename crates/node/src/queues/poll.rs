@@ -10,7 +10,7 @@ use mainstay_api::temporal::enums::v1::ResourceExhaustedCause::PersistenceStorag
 use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::taskqueue::v1::{PollerScalingDecision, TaskQueue};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{Knob, Timestamp, features, sometimes};
+use mainstay_base::{Knob, Reason, Timestamp, features, sometimes};
 use mainstay_engine::Error;
 use mainstay_matching::{Poller, QueueKey, QueueKind, WorkerDetails};
 use mainstay_runtime::{Instant, Runtime, select2};
@@ -25,6 +25,12 @@ use crate::routing::full_disks;
 use crate::service::{Namespace, NexusTask, Sdk, WorkflowTask};
 use crate::state::leaving_workers::PollOf;
 use crate::state::matching::matched_task::MatchedTask;
+
+/// How long a poll waits before it is tried again whether its namespace is held.
+const HELD_PAUSE: Knob<Duration> = Knob::near(
+    "queues poll: wait for a held namespace",
+    Duration::from_millis(250),
+);
 
 /// What all poll requests have.
 pub(crate) struct PollParameters<'a> {
@@ -190,6 +196,15 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
                         }
                         None
                     }
+                    // The task's shard has learned of a hold before this node, or of its end after it. The task was
+                    // returned to its queue, and the poll ends empty, as one that finds the namespace held.
+                    Err(Error::Unavailable(text))
+                        if Reason::of(&text) == Some(Reason::NamespaceHeld) =>
+                    {
+                        node.sleep_until(deadline.min(R::Instant::now() + HELD_PAUSE.get()))
+                            .await;
+                        break;
+                    }
                     Ok(None) if node.is_stopped() || R::Instant::now() >= deadline => break,
                     started => started?,
                 }
@@ -304,11 +319,7 @@ async fn await_opening<R: Runtime>(node: &Node<R>, namespace_id: &str) {
         .by_id(namespace_id)
         .is_none_or(|namespace| namespace.is_held())
     {
-        let pause = Knob::near(
-            "queues poll: wait for a held namespace",
-            Duration::from_millis(250),
-        );
-        R::sleep(pause.get()).await;
+        R::sleep(HELD_PAUSE.get()).await;
     }
 }
 

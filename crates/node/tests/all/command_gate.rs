@@ -319,6 +319,37 @@ async fn every_kind_of_command_in_every_condition() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_poll_that_learns_of_a_hold_from_its_task_ends_empty_and_leaves_the_task() {
+    let node = start_in(None).await;
+    let open = namespace(&node);
+    let poll = async || {
+        let request = api::PollWorkflowTaskQueueRequest {
+            task_queue: queue(),
+            ..Default::default()
+        };
+        let timeout = Duration::from_secs(60);
+        node.poll_workflow_task(open.clone(), request, timeout)
+            .await
+    };
+
+    // The poll has read the namespace before the hold, as at a node whose metadata is behind.
+    bring_about(&node, C::NamespaceHeld).await;
+    assert_eq!(poll().await.map(|task| task.is_some()), Ok(false));
+
+    let opened = NamespaceRecord {
+        migration: Some(Box::new(MigrationRecord {
+            version: 2,
+            phase: migration_record::Phase::Open as i32,
+            ..MigrationRecord::default()
+        })),
+        ..NamespaceRecord::clone(&namespace(&node))
+    };
+    node.put_namespace(opened).await.expect("is opened");
+    assert_eq!(poll().await.map(|task| task.is_some()), Ok(true));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_live_node_knows_a_fence_when_its_write_returns() {
     // Followers apply an entry later than the leader, and here that takes them a while.
     let cluster = Cluster::slow(3, Duration::from_millis(5)).await;
