@@ -16,7 +16,7 @@ use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tracing::Instrument;
 
-use super::{Frontend, SERVICE, follow, releases};
+use super::{Frontend, SERVICE, follow, releases, rising_level};
 use crate::auth::{CallOrigin, valid_for};
 use crate::closing::either;
 use crate::deadline::Budget;
@@ -162,6 +162,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut audit = self.begin_audit(policy, &origin, &about);
 
         let level = self.service.feature_level();
+        let is_level_rising = self.service.agreed_feature_level() > level;
         let are_limits_held_down =
             run_limits::is_held_down(&self.config, request.namespace(), level);
 
@@ -201,6 +202,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 Err(self.confirm_unknown(named).await)
             }
             Err(refusal) if are_limits_held_down => Err(run_limits::with_level_hint(refusal)),
+            answer => answer,
+        };
+        let answer = match answer {
+            Err(refusal) if is_level_rising => Err(rising_level::as_retryable(refusal)),
             answer => answer,
         };
 

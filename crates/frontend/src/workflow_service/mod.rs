@@ -20,6 +20,7 @@ mod queries;
 mod queue_limits;
 mod redaction;
 mod releases;
+mod rising_level;
 mod runs;
 mod schedules;
 mod standalone;

@@ -33,11 +33,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 continue;
             }
 
-            if !self.service.nexus_settings().has_system_endpoint
-                || self.service.feature_level() < features::NEXUS
-            {
+            if !self.service.nexus_settings().has_system_endpoint {
                 return Err(Error::Unimplemented(system::DISABLED.into()).into());
             }
+            if self.service.feature_level() < features::NEXUS {
+                let text = "signal with start from a workflow is available once all nodes of the cluster are upgraded";
+                return Err(Error::Unimplemented(text.into()).into());
+            }
+
             if let Err(reason) = self.normalise_system_input(namespace, scheduled) {
                 return Ok(vec![InvalidInput {
                     command: index,

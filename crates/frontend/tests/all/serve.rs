@@ -852,3 +852,43 @@ async fn health_knows_the_services() {
         ServingStatus::NotServing
     );
 }
+
+#[tokio::test]
+async fn a_feature_is_refused_for_good_only_while_the_level_is_not_rising() {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    server.node.be_at_level(features::FIRST);
+
+    for (agreed_level, expected) in [
+        (
+            features::FIRST,
+            [Code::FailedPrecondition, Code::Unimplemented],
+        ),
+        (features::NEWEST, [Code::Unavailable; 2]),
+    ] {
+        server.node.agree_to_level(agreed_level);
+
+        let with_new_setting = RegisterNamespaceRequest {
+            namespace: "new".into(),
+            workflow_execution_retention_period: Duration::from_hours(72).try_into().ok(),
+            data: [("mainstay.lostWorkerTimeout".into(), "30s".into())].into(),
+            ..Default::default()
+        };
+        let registered = client.register_namespace(with_new_setting).await;
+        let operation = StartNexusOperationExecutionRequest {
+            namespace: "default".into(),
+            ..Default::default()
+        };
+        let operated = client.start_nexus_operation_execution(operation).await;
+        let codes = [registered.unwrap_err().code(), operated.unwrap_err().code()];
+        assert_eq!(codes, expected);
+
+        // A mistake of the caller stays one.
+        let nameless = StartWorkflowExecutionRequest {
+            workflow_id: String::new(),
+            ..start_request()
+        };
+        let refused = client.start_workflow_execution(nameless).await;
+        assert_eq!(refused.unwrap_err().code(), Code::InvalidArgument);
+    }
+}

@@ -59,6 +59,7 @@ struct State {
     used_keys: Mutex<Vec<String>>,
     /// 0: the newest.
     level: AtomicU32,
+    agreed_level: AtomicU32,
     others: AtomicU32,
 }
 
@@ -159,6 +160,11 @@ impl Fake {
     /// Whether the node's view of API keys is too old to rule out a revocation.
     pub fn set_stale(&self, is_stale: bool) {
         self.0.is_stale.store(is_stale, Ordering::SeqCst);
+    }
+
+    /// The node has agreed to this feature level, whether or not it knows that it is in force.
+    pub fn agree_to_level(&self, level: u32) {
+        self.0.agreed_level.store(level, Ordering::SeqCst);
     }
 
     /// The cluster is at this feature level from now on.
@@ -279,6 +285,11 @@ impl Service for Fake {
             0 => features::NEWEST,
             level => level,
         }
+    }
+
+    fn agreed_feature_level(&self) -> u32 {
+        let agreed = self.0.agreed_level.load(Ordering::SeqCst);
+        agreed.max(self.feature_level())
     }
 
     fn access(&self) -> Arc<Access> {

@@ -256,6 +256,9 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     /// The feature level in force. The engine interprets commands by it, so the frontend must validate them by it too.
     fn feature_level(&self) -> u32;
 
+    /// The highest feature level that this node has agreed to. It is above the one in force until the node learns of the rise.
+    fn agreed_feature_level(&self) -> u32;
+
     /// The API keys and access settings, as this node has applied them.
     fn access(&self) -> Arc<Access>;
 

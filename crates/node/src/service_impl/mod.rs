@@ -103,6 +103,10 @@ impl<R: Runtime> Service for Node<R> {
         self.level().now()
     }
 
+    fn agreed_feature_level(&self) -> u32 {
+        self.level().required()
+    }
+
     fn access(&self) -> Arc<Access> {
         self.state().access.now()
     }
