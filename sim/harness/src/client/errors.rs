@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use mainstay_base::sometimes;
+use mainstay_base::{knob, sometimes};
 use mainstay_sim_runtime::{has_any_disk_failed, trace};
 use tonic::{Code, Status};
 
@@ -126,6 +126,19 @@ pub(super) fn check_retryable(method: &str, request: &[u8], status: &Status, beg
             if method == "RespondActivityTaskCompleted" && says(status, "large results") =>
         {
             sometimes!("excuse: large results exceed their share of memory");
+        }
+        Code::ResourceExhausted
+            if method == "GetWorkflowExecutionHistory"
+                && says(status, "large responses")
+                && knob::changed().contains_key("memory: budget of a node") =>
+        {
+            sometimes!(
+                "rare excuse: large histories that are read at once exceed a small memory budget"
+            );
+        }
+        // Only the call that creates a namespace waits until all nodes know it. One that is told that it exists does not.
+        Code::Unavailable if says(status, "has just learned of namespace probes") => {
+            sometimes!("rare excuse: several probes register their namespace at once");
         }
         Code::ResourceExhausted if meets_full_run(request, status) => {
             sometimes!("rare excuse: random calls fill a run with small limits");
