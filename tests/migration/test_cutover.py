@@ -22,7 +22,8 @@ FEW_RUNS = 12
 RUNS = 2_000 if LONG else FEW_RUNS
 # Each step: its flags, and the responses of the source after which something is killed.
 STEPS = {
-    "settings": (["--prepare"], ["ListSearchAttributes"]),
+    # The trial of rights lists the search attributes too, before the migration has begun.
+    "settings": (["--prepare"], ["GetClusterInfo", "ListSearchAttributes"]),
     "copy ahead": (["--prepare"], ["GetWorkflowExecutionHistory"] * 9),
     "fence of queues": (CUTOVER, ["UpdateTaskQueueConfig"]),
     "fence of schedules": (CUTOVER, ["PatchSchedule"]),
