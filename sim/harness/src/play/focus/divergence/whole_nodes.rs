@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mainstay_base::sometimes;
 use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Handle, SimRuntime, draw, trace};
 use mainstay_storage::StateBatch;
 
@@ -149,19 +151,36 @@ pub async fn check_alarm_without_majority(
         SimRuntime::sleep(Duration::from_millis(500)).await;
     }
 
-    for node in &holders {
-        let rows = node.disk.stored_state();
-        let key = divergence::wrong_key(group);
-        let has_own_row = rows.get(&key) == Ok(Some(node.name.clone().into()));
-        ensure(has_own_row, Invariant::DivergenceIsFound, || {
-            format!(
-                "{} was rebuilt from a replica without a majority",
-                node.name
-            )
-        });
+    // A replica that the balancer has moved meanwhile is a copy of its leader's, and makes a majority with it.
+    let is_newcomer = |node: &&SimNode| {
+        let was_holder = holders.iter().any(|holder| holder.name == node.name);
+        node.is_up() && !was_holder && has_wrong_row(node, group)
+    };
+    let newcomers = Vec::from_iter(world.nodes.iter().filter(is_newcomer));
+    sometimes!(
+        !newcomers.is_empty(),
+        "rare excuse: a moved replica gives a wrong row a majority"
+    );
 
+    let key = divergence::wrong_key(group);
+    for node in &holders {
+        let has_own_row = node.disk.stored_state().get(&key) == Ok(Some(node.name.clone().into()));
+        ensure(
+            has_own_row || !newcomers.is_empty(),
+            Invariant::DivergenceIsFound,
+            || {
+                format!(
+                    "{} was rebuilt from a replica without a majority",
+                    node.name
+                )
+            },
+        );
+    }
+
+    for node in holders.iter().chain(&newcomers) {
+        let rows = node.disk.stored_state();
         let mut batch = StateBatch::new();
-        batch.delete(key);
+        batch.delete(key.clone());
         rows.write(batch).expect("the disk is sound");
         rows.flush().expect("the disk is sound");
     }

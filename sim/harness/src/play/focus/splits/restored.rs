@@ -28,8 +28,9 @@ use crate::world::{World, splits};
 const TURNS: u64 = 16;
 const WORK_LASTS: Duration = Duration::from_millis(300);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The leader's task stands still for longer than its cluster lives.
-const STALL: Duration = Duration::from_secs(600);
+/// The leader's task stands still for longer than a backup takes. It must go on some time, since it may stand amid a
+/// proposal, for which the backup's write barrier waits.
+const STALL: Duration = Duration::from_secs(90);
 /// A single node that is free to do so has published or aborted a small split by then.
 const HELD_FOR: Duration = Duration::from_secs(12);
 
