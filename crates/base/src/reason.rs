@@ -33,6 +33,8 @@ pub enum Reason {
     UnknownSearchAttribute,
     /// Work was refused, since its namespace is held for a migration.
     NamespaceHeld,
+    /// A task was not started, since its workflow is set aside. Its row stays.
+    SetAside,
 }
 
 impl Reason {
@@ -64,6 +66,7 @@ impl Reason {
             Self::RunStillOpen => "of the workflow is still open here",
             Self::UnknownSearchAttribute => "has no mapping defined for search attribute",
             Self::NamespaceHeld => "is held:",
+            Self::SetAside => "the workflow is set aside",
         }
     }
 
@@ -75,6 +78,7 @@ impl Reason {
             Self::DiscardPending,
             Self::BadCommandSequence,
             Self::CompletionPagesLost,
+            Self::SetAside,
         ];
         let others = [
             Self::NodeRemoved,
@@ -127,6 +131,7 @@ mod tests {
             "run 0199 of the workflow is still open here",
             "Namespace default has no mapping defined for search attribute Nope",
             "namespace default is held: the advice of another release",
+            "the workflow is set aside",
         ];
         for (number, text) in released.into_iter().enumerate() {
             assert_eq!(

@@ -42,6 +42,8 @@ pub enum Effect {
     TaskAdded(TaskRow),
     /// A task is no longer dispatchable.
     TaskRemoved(TaskRow),
+    /// A task is not dispatchable for now. Its row stays, and is offered again after [`Self::Resumed`].
+    TaskWithdrawn(TaskRow),
     /// Something is due at this time, in nanoseconds.
     TimerAdded(i64),
     /// A run has new events, or closed.

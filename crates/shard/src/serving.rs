@@ -25,6 +25,12 @@ use crate::{METADATA_GROUP, Shard, decode_or_default};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServedSlots(pub(crate) SlotsRecord);
 
+impl From<SlotsRecord> for ServedSlots {
+    fn from(record: SlotsRecord) -> Self {
+        Self(record)
+    }
+}
+
 /// The slot of a list's row.
 #[must_use]
 pub fn slot_of_row(row: &VisibilityRecord) -> u16 {

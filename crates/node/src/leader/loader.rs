@@ -117,7 +117,8 @@ async fn offer_tasks<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError>
     let dispatch = &node.state().dispatch;
     let owners_epoch = dispatch.owners().epoch;
 
-    // An earlier leader's notices about permits may have been lost.
+    // An earlier leader's withdrawals may still be on their way, and its notices about permits may have been lost.
+    scan.lock()?.announce_term();
     dispatch.doubt_permits(group, node.now());
 
     let mut next = Some(PagePosition::FIRST);

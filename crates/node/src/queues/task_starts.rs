@@ -11,7 +11,7 @@ use mainstay_api::peer::{BeginTask, TakeSpeculative, call};
 use mainstay_api::record::TaskRow;
 use mainstay_api::temporal::enums::v1::TaskQueueKind;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{Knob, RunId, features, sometimes};
+use mainstay_base::{Knob, Reason, RunId, features, sometimes};
 use mainstay_engine::{EntityKey, Error, not_permitted};
 use mainstay_runtime::{Quota, Reservation, Runtime};
 
@@ -107,6 +107,17 @@ async fn start_row<R: Runtime, T, C: LeaderCall<Response = Maybe<T>>>(
     });
     // The group that serves the workflow now need not be the one that offered the task.
     let started = leader_calls::at_leader(node, call(BeginTask { command }), Duration::ZERO).await;
+
+    // The leader withdraws the task of a workflow that is set aside. This node must not call it gone: its notice could arrive
+    // after the workflow was resumed and the task offered again.
+    if started.as_ref().is_err_and(is_set_aside) {
+        if let Some(MatchedTask::Row { group, row }) = unstarted.matched.take() {
+            let dispatch = &node.state().dispatch;
+            dispatch.permit_returned(group, &row, node.now());
+        }
+        return Ok(Maybe(None));
+    }
+
     let Ok(Maybe(task)) = &started else {
         return started;
     };
@@ -123,6 +134,10 @@ async fn start_row<R: Runtime, T, C: LeaderCall<Response = Maybe<T>>>(
             .permit_returned(group, &row, node.now());
     }
     started
+}
+
+fn is_set_aside(error: &Error) -> bool {
+    matches!(error, Error::NotFound(text) if Reason::of(text) == Some(Reason::SetAside))
 }
 
 /// Starts a workflow task. The answer holds the history that its worker needs.
@@ -204,6 +219,9 @@ async fn begin_here<R: Runtime>(
     let command = begin.command.unwrap_or_default();
     match propose::propose_here(node, group, command, Proposal::default()).await {
         Ok(reply) => Ok(reply.reply),
+        Err(error) if is_set_aside(&error) && node.level().now() >= features::WITHDRAWALS => {
+            Err(error)
+        }
         Err(Error::NotFound(_) | Error::NamespaceNotFound(_)) => {
             sometimes!("matching: stale task dropped at its start");
             Ok(None)

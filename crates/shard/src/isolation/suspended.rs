@@ -14,7 +14,7 @@ use mainstay_api::record::{
     DiscardsRecord, Done, MessageOutcome, SetAsideRecord, TaskRow, message_outcome::Outcome,
     task_row::Kind,
 };
-use mainstay_base::{Slot, features};
+use mainstay_base::{Reason, Slot, features};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_storage::StorageError;
 
@@ -205,8 +205,8 @@ pub(crate) fn admit(
     }
     if is_background && is_set_aside(overlay, &entity)? {
         // The task leaves its queue and keeps its row, from which it is offered again when the workflow is resumed.
-        effects.extend(polled_task(command).map(Effect::TaskRemoved));
-        return Ok(Err(Error::not_found("the workflow is set aside")));
+        effects.extend(polled_task(command).map(Effect::TaskWithdrawn));
+        return Ok(Err(Error::not_found(Reason::SetAside.text())));
     }
     Ok(Ok(Vec::new()))
 }

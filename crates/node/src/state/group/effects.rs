@@ -118,6 +118,12 @@ impl LockedGroup<'_> {
                 self.cache.load.note_deleted_task(&row);
                 self.remove_task(&row, now);
             }
+            Effect::TaskWithdrawn(row) => {
+                if role != Role::Follower {
+                    self.cache.load.note_deleted_task(&row);
+                    self.withdraw_task(&row, now);
+                }
+            }
 
             // All others concern only the leader.
             _ if role != Role::Leader => {}

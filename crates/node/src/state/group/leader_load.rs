@@ -86,9 +86,12 @@ impl LockedGroup<'_> {
 
         for row in rows {
             if !serving.serves_all() && !serving.serves(slot_of_task(&row)) {
-                // It was offered before its slot was frozen. The new shard offers it now.
-                sometimes!("split: task of a moved slot retracted");
-                self.remove_task(&row, now);
+                // A task whose slot was frozen was offered before, and the new shard offers it now. One that is only arriving
+                // is in no queue, unless this node is deposed and its successor serves the slot already.
+                if serving.has_left(slot_of_task(&row)) {
+                    sometimes!("split: task of a moved slot retracted");
+                    self.withdraw_task(&row, now);
+                }
             } else if deleted.contains(&row.sequence) {
                 sometimes!("load: task deleted while its page was read");
             } else {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
 use mainstay_api::record::TaskRow;
-use mainstay_base::Timestamp;
+use mainstay_base::{Timestamp, features};
 use mainstay_engine::{MessageId, is_claim, outbound};
 use mainstay_shard::{Placement, ServedSlots};
 
@@ -228,6 +228,37 @@ impl LockedGroup<'_> {
             }
             TaskCache::None => {}
         }
+    }
+
+    /// Takes a task row out of its queue although the row stays, so that this leader or a later one may offer it again.
+    pub(super) fn withdraw_task(&mut self, row: &TaskRow, now: Timestamp) {
+        let Self { node, group, .. } = *self;
+        let Some(term) = self.term_of_withdrawals() else {
+            return self.remove_task(row, now);
+        };
+
+        match TaskCache::of(row) {
+            TaskCache::Calls => self.remove_call(row),
+            TaskCache::StickyQueue => node.dispatch.withdraw_row(group, row, term, now),
+            TaskCache::Window => {
+                node.task_windows.remove(group, row);
+                node.dispatch.withdraw_row(group, row, term, now);
+            }
+            TaskCache::None => {}
+        }
+    }
+
+    /// Makes the owners of queues ignore the withdrawals of earlier leaders. A load does this before it offers a task.
+    pub(crate) fn announce_term(&self) {
+        if let Some(term) = self.term_of_withdrawals() {
+            self.node.dispatch.announce_term(self.group, term);
+        }
+    }
+
+    /// The term in which this node leads. None as long as other nodes may not know withdrawals.
+    fn term_of_withdrawals(&self) -> Option<u64> {
+        let are_known = self.node.level.now() >= features::WITHDRAWALS;
+        are_known.then(|| self.state.led_term.load(Ordering::Acquire))
     }
 
     /// Takes a call out of its queue and its window. If its row stays, the next load brings it back.

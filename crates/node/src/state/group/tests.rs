@@ -2,10 +2,10 @@
 
 use futures_util::FutureExt;
 use mainstay_api::record::task_row::Kind;
-use mainstay_api::record::{EntityMessage, TaskRow};
-use mainstay_base::{RunId, Timestamp};
+use mainstay_api::record::{EntityMessage, SlotsLeft, SlotsRecord, TaskRow};
+use mainstay_base::{RunId, SLOT_COUNT, Timestamp};
 use mainstay_engine::{MessageId, Note};
-use mainstay_shard::{Effect, Page, Shard};
+use mainstay_shard::{Effect, Page, ServedSlots, Shard};
 use mainstay_storage::MemoryState;
 
 use super::*;
@@ -120,6 +120,63 @@ fn load_adds_no_row_that_was_deleted_while_its_page_was_read() {
         [Some(false), Some(true)]
     );
     assert_eq!(group.outbox().ids(), [id(2)].into());
+}
+
+/// A node that leads in term 4, and whose replica has these slots.
+fn leader_with(slots: &SlotsRecord) -> NodeState {
+    let node = node();
+    let state = node.group(SHARD).expect("there is such a group");
+    state.led_term.store(4, Ordering::Release);
+
+    let serving = Box::new(ServedSlots::from(slots.clone()));
+    node.carry_out(SHARD, vec![Effect::ServingChanged(serving)], NOW);
+    begin_leading(&node);
+    node
+}
+
+#[test]
+fn deposed_leader_leaves_the_tasks_of_a_split_in_its_successors_queues() {
+    let arriving = SlotsRecord {
+        arriving: true,
+        ..SlotsRecord::default()
+    };
+    let all_slots = SlotsLeft {
+        to: u32::from(SLOT_COUNT),
+        ..SlotsLeft::default()
+    };
+    let frozen = SlotsRecord {
+        left: vec![all_slots],
+        ..SlotsRecord::default()
+    };
+
+    // The offering term is this node's own, or a successor's. Below the level of withdrawals none is announced.
+    for (slots, offering_term, stays) in [
+        (&arriving, None, true),
+        (&frozen, Some(5), true),
+        (&frozen, Some(4), false),
+    ] {
+        let node = leader_with(slots);
+        if let Some(term) = offering_term {
+            node.dispatch.announce_term(SHARD, term);
+        }
+        node.dispatch.offer_row(SHARD, task(1), NOW);
+
+        locked(&node).load_tasks(vec![task(1)], NOW);
+        let is_queued = node.dispatch.queued_rows().contains(&(SHARD, 1));
+        assert_eq!(is_queued, stays, "{slots:?} in term {offering_term:?}");
+    }
+}
+
+#[test]
+fn deposed_leader_leaves_the_task_of_a_resumed_workflow_in_its_queue() {
+    for (offering_term, stays) in [(5, true), (4, false)] {
+        let node = leader_with(&SlotsRecord::default());
+        node.dispatch.announce_term(SHARD, offering_term);
+        node.dispatch.offer_row(SHARD, task(1), NOW);
+
+        node.carry_out(SHARD, vec![Effect::TaskWithdrawn(task(1))], NOW);
+        assert_eq!(node.dispatch.queued_rows().contains(&(SHARD, 1)), stays);
+    }
 }
 
 fn call(sequence: u64) -> TaskRow {

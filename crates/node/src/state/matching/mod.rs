@@ -21,6 +21,7 @@ mod spilled;
 mod takeover;
 pub(crate) mod versions;
 mod waiting_poll;
+mod withdrawals;
 mod withheld;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -126,6 +127,7 @@ struct Inner {
     takeover: takeover::Takeover,
     local: local::LocalMatching,
     withheld: withheld::WithheldTasks,
+    leader_terms: withdrawals::LeaderTerms,
 }
 
 /// The task queues of this node, and the tasks that it offers to other nodes.
@@ -167,6 +169,7 @@ impl Dispatch {
             takeover: takeover::Takeover::default(),
             local: local::LocalMatching::default(),
             withheld: withheld::WithheldTasks::default(),
+            leader_terms: withdrawals::LeaderTerms::default(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -223,6 +226,10 @@ impl Dispatch {
                 (Some(What::Gone(sequence)), _) => {
                     self.retract_here(&mut inner, offer.group, sequence, now)
                 }
+                (Some(What::Withdrawn(withdrawal)), _) => {
+                    self.withdraw_here(&mut inner, offer.group, withdrawal, now)
+                }
+                (Some(What::LeaderTerm(term)), _) => inner.leader_terms.note(offer.group, term),
                 (Some(What::AllOffered(shards)), _) => {
                     self.note_all_offered(&mut inner, offer.group, offers.epoch, shards, now)
                 }
@@ -477,11 +484,23 @@ impl Dispatch {
         inner.offering = None;
     }
 
-    /// Removes a row from its queue, on whichever node, because the task was started or is not needed any more.
+    /// Removes a row from its queue, on whichever node, because the task was started or is not needed any more. A row that
+    /// may be offered again needs [`Self::withdraw_row`].
     pub(crate) fn retract_row(&self, group: u32, row: &TaskRow, now: Timestamp) {
         let mut inner = lock(&self.inner);
         self.retract_here(&mut inner, group, row.sequence, now);
+        self.tell_row_has_left(&mut inner, group, row, &What::Gone(row.sequence), now);
+    }
 
+    /// Sends `notice` to the other nodes in whose queues a row may wait, and stops counting it as a waiting task.
+    fn tell_row_has_left(
+        &self,
+        inner: &mut Inner,
+        group: u32,
+        row: &TaskRow,
+        notice: &What,
+        now: Timestamp,
+    ) {
         if inner.clustered {
             // The owner has never heard of a row that was matched locally.
             let was_matched_locally = inner.local.matched.remove(&(group, row.sequence));
@@ -492,7 +511,7 @@ impl Dispatch {
                     queues[1] = Some(&row.normal_queue);
                 }
                 let queues = queues.into_iter().flatten().map(|name| queue_of(row, name));
-                self.tell_owners(&inner, queues, group, &What::Gone(row.sequence));
+                self.tell_owners(inner, queues, group, notice);
             }
         }
 

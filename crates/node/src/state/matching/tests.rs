@@ -1,4 +1,5 @@
 use futures_util::FutureExt;
+use mainstay_api::peer::Withdrawal;
 use mainstay_api::record::{ClusterRecord, MemberRecord, task_row};
 use mainstay_matching::QueueKind;
 
@@ -85,6 +86,41 @@ fn tasks_of_a_lost_shard_are_withheld_and_come_back_though_the_owners_are_stale(
     dispatch.set_lost_shards([].into(), now);
     dispatch.set_owners(current, now);
     assert_eq!(queued(), 3);
+}
+
+#[test]
+fn a_withdrawal_does_not_undo_the_offer_of_a_later_leader() {
+    let now = Timestamp::from_nanos(1);
+    let queue = QueueKey {
+        namespace_id: "n".into(),
+        name: "q".into(),
+        kind: QueueKind::Activity,
+    };
+    let notice = |what| Offer {
+        group: 1,
+        what: Some(what),
+        queue: None,
+    };
+    let withdrawn = |term| notice(What::Withdrawn(Withdrawal { sequence: 7, term }));
+    let row = row(&queue, 7);
+    let offer = MatchedTask::Row { group: 1, row }.offer(&queue, false, 1);
+
+    // The notice of the leader of term 4 arrives before, amid or after those of the leader of term 5.
+    for position in 0..=2 {
+        let dispatch = Dispatch::new(4, true, Queues::new(Arc::default()), Arc::default());
+        let mut offers = vec![notice(What::LeaderTerm(5)), offer.clone()];
+        offers.insert(position, withdrawn(4));
+        dispatch.receive(Offers { epoch: 0, offers }, now);
+        assert_eq!(dispatch.sizes().1, 1, "at position {position}");
+
+        let offers = vec![notice(What::LeaderTerm(4)), withdrawn(4)];
+        dispatch.receive(Offers { epoch: 0, offers }, now);
+        assert_eq!(dispatch.sizes().1, 1, "a term does not go back");
+
+        let offers = vec![withdrawn(5)];
+        dispatch.receive(Offers { epoch: 0, offers }, now);
+        assert_eq!(dispatch.sizes().1, 0);
+    }
 }
 
 #[tokio::test]
