@@ -107,10 +107,11 @@ class Load:
     async def _scheduled(self, client: Client, name: str) -> list[str]:
         return sorted([run.id async for run in client.list_workflows(f"TemporalScheduledById = '{name}'")])
 
-    async def check(self, client: Client) -> None:
+    async def check(self, client: Client, abandoned: Client | None = None) -> None:
+        """`abandoned` is a target that was open before an abort, and has taken the actions of schedules meanwhile."""
         self.ledger.has_moved, moved_at = True, time.time()
         await some_at_a_time(client.get_async_activity_handle(task_token=token).complete() for token in list(self.ledger.tokens.values()))
-        await self._check_clocks(client, moved_at)
+        await self._check_clocks(client, moved_at, abandoned)
         await self.signal(client, "end")
         await some_at_a_time(self._check_order(client, name) for name in self.results)
         with pytest.raises(WorkflowAlreadyStartedError):
@@ -138,12 +139,18 @@ class Load:
 
             await eventually(statuses, lambda found: found == ["TERMINATED", "CANCELED", "RUNNING"], within_s=WITHIN_S)
 
-    async def _check_clocks(self, client: Client, moved_at: float) -> None:
+    async def _check_clocks(self, client: Client, moved_at: float, abandoned: Client | None) -> None:
+        async def ticks() -> list[str]:
+            # A run that was only copied has the same run ID on both sides. An action that both have taken is there twice.
+            sides = [client, abandoned] if abandoned else [client]
+            runs = {(run.id, run.run_id) for side in sides async for run in side.list_workflows("TemporalScheduledById = 'tick'")}
+            return sorted(name for name, _ in runs)
+
         def is_gapless(ids: list[str]) -> bool:
             times = [datetime.fromisoformat(name.removeprefix("tick-")).timestamp() for name in ids]
             return times[-1] > moved_at and {later - earlier for earlier, later in pairwise(times)} == {2}
 
-        await eventually(lambda: self._scheduled(client, "tick"), is_gapless, within_s=120)
+        await eventually(ticks, is_gapless, within_s=120)
         [running] = await self._scheduled(client, "alone")
         await client.get_workflow_handle(running).signal(Order.note, "end")
         await eventually(lambda: self._scheduled(client, "alone"), lambda ids: len(ids) == 2, within_s=120)

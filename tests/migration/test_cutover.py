@@ -159,4 +159,4 @@ async def test_abort_after_each_step_leaves_the_source_whole(kind: str, nodes: N
         await migrate(*CUTOVER)
         await migrate("--abort", "--accept-repeats")
         async with load.workers(source.address) as old:
-            await load.check(old)
+            await load.check(old, abandoned=await connect(target))
