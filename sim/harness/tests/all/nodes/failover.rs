@@ -83,9 +83,10 @@ fn a_query_that_a_worker_has_is_not_given_to_another() {
             task_queue: queue(),
             ..Default::default()
         };
+        // The poll ends before the members have settled. Then the new node gets leaderships, and a new leader asks anew.
         let other = cluster
             .node(0)
-            .poll_workflow_task(namespace(cluster.node(0)), request, Duration::from_secs(5))
+            .poll_workflow_task(namespace(cluster.node(0)), request, Duration::from_secs(2))
             .await;
         assert!(
             other.expect("is polled").is_none(),
