@@ -255,10 +255,12 @@ impl LockedGroup<'_> {
         }
     }
 
-    /// The term in which this node leads. None as long as other nodes may not know withdrawals.
+    /// The term in which this node leads. None as long as other nodes may not know withdrawals, and on a single node that has
+    /// not noted its term yet.
     fn term_of_withdrawals(&self) -> Option<u64> {
         let are_known = self.node.level.now() >= features::WITHDRAWALS;
-        are_known.then(|| self.state.led_term.load(Ordering::Acquire))
+        let term = self.state.led_term.load(Ordering::Acquire);
+        (are_known && term != u64::MAX).then_some(term)
     }
 
     /// Takes a call out of its queue and its window. If its row stays, the next load brings it back.
