@@ -25,7 +25,8 @@ pub(crate) const READ_AGAIN_AFTER: Knob<Duration> = Knob::near(
     "migration: read a busy run again after",
     Duration::from_millis(500),
 );
-/// A busy or damaged run is read at least this many times, even after the pass's deadline.
+/// A busy or damaged run is read at least this many times, even after the pass's deadline. One whose predecessor is still
+/// open at the target gets as many imports.
 pub(crate) const READS_MIN: u32 = 4;
 /// The most relatives that are followed from one listed run. It bounds the stack, and ends a cycle in
 /// what the source says.
@@ -222,12 +223,13 @@ impl Migration {
         first: WorkflowExecution,
         pass: Pass,
     ) -> Result<CopyResult> {
-        // The runs that are still to be copied, each with the number of its next read.
-        let mut stack = vec![(first.clone(), 1)];
+        // The runs that are still to be copied, each with the number of its next read, and of its next import. They are counted
+        // apart, or a run that was busy for long would have no try left to copy its predecessor first.
+        let mut stack = vec![(first.clone(), 1, 1)];
         let mut result = CopyResult::default();
         let mut followed = 0;
 
-        while let Some((run, reads)) = stack.pop() {
+        while let Some((run, reads, imports)) = stack.pop() {
             // A pass ahead runs while the source still works, and leaves busy runs for later. The final one waits.
             let may_wait = match pass {
                 Pass::Ahead => false,
@@ -239,7 +241,7 @@ impl Migration {
                 // The source's answer does not tell damage from a passing failure of its database.
                 Err(error) if error.is_damage() && reads < READS_MIN => {
                     self.host.sleep(READ_AGAIN_AFTER.get()).await;
-                    stack.push((run, reads + 1));
+                    stack.push((run, reads + 1, imports));
                     continue;
                 }
                 Err(error) if error.is_damage() => {
@@ -254,9 +256,9 @@ impl Migration {
             match outcome {
                 Outcome::Done { is_new_workflow } => result.has_new_workflow |= is_new_workflow,
                 // The target still has the run `stale` of this workflow as open, so that one is copied first.
-                Outcome::Behind(stale) if reads < READS_MIN => {
+                Outcome::Behind(stale) if imports < READS_MIN => {
                     sometimes!("migration: predecessor copied first");
-                    stack.extend([(run.clone(), reads + 1), (stale, reads + 1)]);
+                    stack.extend([run.clone(), stale].map(|run| (run, reads + 1, imports + 1)));
                 }
                 // The final pass will come back to it.
                 Outcome::Behind(_) | Outcome::Stopped(Obstacle::Busy(_)) if pass == Pass::Ahead => {
@@ -272,7 +274,7 @@ impl Migration {
                 Outcome::Stopped(Obstacle::Busy(_)) if may_wait => {
                     sometimes!("migration: busy run read again");
                     self.host.sleep(READ_AGAIN_AFTER.get()).await;
-                    stack.push((run.clone(), reads + 1));
+                    stack.push((run.clone(), reads + 1, imports));
                 }
                 Outcome::Stopped(Obstacle::Busy(problem)) => {
                     self.block(
@@ -305,7 +307,7 @@ impl Migration {
                     "repeat the command",
                 );
             } else {
-                stack.extend(relatives.into_iter().map(|relative| (relative, 1)));
+                stack.extend(relatives.into_iter().map(|relative| (relative, 1, 1)));
             }
         }
         Ok(result)
