@@ -289,7 +289,7 @@ pub const SET_ASIDE_LOOKUP: u32 = 5;
 /// An entry that erases many runs, at the end of their retention or with their namespace, stops at a number of bytes.
 pub const PACED_ERASURE: u32 = 5;
 
-/// A leader that takes a task out of its queue and keeps its row names its term, so that it cannot undo its successor's offer.
+/// A leader that takes a task out of its queue and keeps its row names its load, so that it cannot undo a later load's offer.
 pub const WITHDRAWALS: u32 = 5;
 
 /// Which release was the first to know each level.

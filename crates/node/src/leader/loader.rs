@@ -117,8 +117,8 @@ async fn offer_tasks<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError>
     let dispatch = &node.state().dispatch;
     let owners_epoch = dispatch.owners().epoch;
 
-    // An earlier leader's withdrawals may still be on their way, and its notices about permits may have been lost.
-    scan.lock()?.announce_term();
+    // Earlier withdrawals may still be on their way, and an earlier leader's notices about permits may have been lost.
+    scan.lock()?.announce_load();
     dispatch.doubt_permits(group, node.now());
 
     let mut next = Some(PagePosition::FIRST);

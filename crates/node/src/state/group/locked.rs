@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
+use mainstay_api::peer::LoadId;
 use mainstay_api::record::TaskRow;
 use mainstay_base::{Timestamp, features};
 use mainstay_engine::{MessageId, is_claim, outbound};
@@ -217,50 +218,55 @@ impl LockedGroup<'_> {
 
     /// Takes a task row out of its queue.
     pub(super) fn remove_task(&mut self, row: &TaskRow, now: Timestamp) {
-        let Self { node, group, .. } = *self;
-
-        match TaskCache::of(row) {
-            TaskCache::Calls => self.remove_call(row),
-            TaskCache::StickyQueue => node.dispatch.retract_row(group, row, now),
-            TaskCache::Window => {
-                node.task_windows.remove(group, row);
-                node.dispatch.retract_row(group, row, now);
-            }
-            TaskCache::None => {}
+        if self.uncache_task(row) {
+            self.node.dispatch.retract_row(self.group, row, now);
         }
     }
 
     /// Takes a task row out of its queue although the row stays, so that this leader or a later one may offer it again.
     pub(super) fn withdraw_task(&mut self, row: &TaskRow, now: Timestamp) {
-        let Self { node, group, .. } = *self;
-        let Some(term) = self.term_of_withdrawals() else {
+        let Some(load) = self.load_id() else {
             return self.remove_task(row, now);
         };
 
+        if self.uncache_task(row) {
+            self.node.dispatch.withdraw_row(self.group, row, load, now);
+        }
+    }
+
+    /// Takes a task row out of the leader's cache. Returns whether it is for workers, so that the owner of its queue must be told.
+    fn uncache_task(&mut self, row: &TaskRow) -> bool {
         match TaskCache::of(row) {
-            TaskCache::Calls => self.remove_call(row),
-            TaskCache::StickyQueue => node.dispatch.withdraw_row(group, row, term, now),
-            TaskCache::Window => {
-                node.task_windows.remove(group, row);
-                node.dispatch.withdraw_row(group, row, term, now);
+            TaskCache::Calls => {
+                self.remove_call(row);
+                false
             }
-            TaskCache::None => {}
+            TaskCache::Window => {
+                self.node.task_windows.remove(self.group, row);
+                true
+            }
+            TaskCache::StickyQueue => true,
+            TaskCache::None => false,
         }
     }
 
-    /// Makes the owners of queues ignore the withdrawals of earlier leaders. A load does this before it offers a task.
-    pub(crate) fn announce_term(&self) {
-        if let Some(term) = self.term_of_withdrawals() {
-            self.node.dispatch.announce_term(self.group, term);
+    /// Makes the owners of queues ignore all earlier withdrawals. A load does this before it offers a task.
+    pub(crate) fn announce_load(&self) {
+        if let Some(load) = self.load_id() {
+            self.node.dispatch.announce_load(self.group, load);
         }
     }
 
-    /// The term in which this node leads. None as long as other nodes may not know withdrawals, and on a single node that has
-    /// not noted its term yet.
-    fn term_of_withdrawals(&self) -> Option<u64> {
+    /// Names the current generation for other nodes. None as long as they may not know withdrawals, and on a single node that
+    /// has not noted its term yet.
+    fn load_id(&self) -> Option<LoadId> {
         let are_known = self.node.level.now() >= features::WITHDRAWALS;
         let term = self.state.led_term.load(Ordering::Acquire);
-        (are_known && term != u64::MAX).then_some(term)
+        let load = LoadId {
+            term,
+            generation: self.cache.generation.0,
+        };
+        (are_known && term != u64::MAX).then_some(load)
     }
 
     /// Takes a call out of its queue and its window. If its row stays, the next load brings it back.

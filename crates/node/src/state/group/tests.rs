@@ -1,8 +1,11 @@
 //! Orders of applying, loading and changes of leadership, played by hand.
 
 use futures_util::FutureExt;
+use mainstay_api::peer::LoadId;
 use mainstay_api::record::task_row::Kind;
-use mainstay_api::record::{EntityMessage, SlotsLeft, SlotsRecord, TaskRow};
+use mainstay_api::record::{
+    ClusterRecord, EntityMessage, MemberRecord, SlotsLeft, SlotsRecord, TaskRow,
+};
 use mainstay_base::{RunId, SLOT_COUNT, Timestamp};
 use mainstay_engine::{MessageId, Note};
 use mainstay_shard::{Effect, Page, ServedSlots, Shard};
@@ -10,6 +13,7 @@ use mainstay_storage::MemoryState;
 
 use super::*;
 use crate::state::NodeState;
+use crate::state::matching::owners::Owners;
 
 const SHARD: u32 = 1;
 const NOW: Timestamp = Timestamp::from_nanos(0);
@@ -134,6 +138,13 @@ fn leader_with(slots: &SlotsRecord) -> NodeState {
     node
 }
 
+fn first_load_in(term: u64) -> LoadId {
+    LoadId {
+        term,
+        generation: 1,
+    }
+}
+
 #[test]
 fn deposed_leader_leaves_the_tasks_of_a_split_in_its_successors_queues() {
     let arriving = SlotsRecord {
@@ -157,7 +168,7 @@ fn deposed_leader_leaves_the_tasks_of_a_split_in_its_successors_queues() {
     ] {
         let node = leader_with(slots);
         if let Some(term) = offering_term {
-            node.dispatch.announce_term(SHARD, term);
+            node.dispatch.announce_load(SHARD, first_load_in(term));
         }
         node.dispatch.offer_row(SHARD, task(1), NOW);
 
@@ -171,12 +182,65 @@ fn deposed_leader_leaves_the_tasks_of_a_split_in_its_successors_queues() {
 fn deposed_leader_leaves_the_task_of_a_resumed_workflow_in_its_queue() {
     for (offering_term, stays) in [(5, true), (4, false)] {
         let node = leader_with(&SlotsRecord::default());
-        node.dispatch.announce_term(SHARD, offering_term);
+        node.dispatch
+            .announce_load(SHARD, first_load_in(offering_term));
         node.dispatch.offer_row(SHARD, task(1), NOW);
 
         node.carry_out(SHARD, vec![Effect::TaskWithdrawn(task(1))], NOW);
         assert_eq!(node.dispatch.queued_rows().contains(&(SHARD, 1)), stays);
     }
+}
+
+#[test]
+fn a_withdrawal_that_is_handled_twice_leaves_the_task_of_a_resumed_workflow_in_its_queue() {
+    // This node leads, and node 1 owns all queues.
+    let leader = NodeState::new(4, 1, 4, true, Arc::default());
+    let owner = NodeState::new(4, 1, 1, true, Arc::default());
+    let cluster = ClusterRecord {
+        epoch: 1,
+        members: vec![MemberRecord {
+            node_id: 1,
+            alive: true,
+            ..MemberRecord::default()
+        }],
+    };
+    leader.dispatch.set_owners(Owners::new(4, &cluster), NOW);
+    owner.dispatch.set_owners(Owners::new(1, &cluster), NOW);
+    let state = leader.group(SHARD).expect("there is such a group");
+    state.led_term.store(4, Ordering::Release);
+
+    let deliver = || {
+        let (to, batch) = leader.dispatch.outbox.take().remove(0);
+        owner.dispatch.receive(batch.clone(), NOW);
+        leader.dispatch.outbox.done(to, None);
+        batch
+    };
+    let load = || {
+        let mut group = locked(&leader);
+        group.begin_load().expect("a load is requested");
+        group.announce_load();
+        group.load_tasks(vec![task(1)], NOW);
+        group.finish_load();
+    };
+    let is_queued = || owner.dispatch.queued_rows().contains(&(SHARD, 1));
+
+    locked(&leader).become_leader(NOW);
+    load();
+    deliver();
+    assert!(is_queued());
+
+    leader.carry_out(SHARD, vec![Effect::TaskWithdrawn(task(1))], NOW);
+    let withdrawal = deliver();
+    assert!(!is_queued());
+
+    leader.carry_out(SHARD, vec![Effect::Resumed], NOW);
+    load();
+    deliver();
+    assert!(is_queued());
+
+    // What was delivered above was the repetition. The batch that had timed out is handled only now.
+    owner.dispatch.receive(withdrawal, NOW);
+    assert!(is_queued());
 }
 
 fn call(sequence: u64) -> TaskRow {

@@ -127,7 +127,7 @@ struct Inner {
     takeover: takeover::Takeover,
     local: local::LocalMatching,
     withheld: withheld::WithheldTasks,
-    leader_terms: withdrawals::LeaderTerms,
+    latest_loads: withdrawals::LatestLoads,
 }
 
 /// The task queues of this node, and the tasks that it offers to other nodes.
@@ -169,7 +169,7 @@ impl Dispatch {
             takeover: takeover::Takeover::default(),
             local: local::LocalMatching::default(),
             withheld: withheld::WithheldTasks::default(),
-            leader_terms: withdrawals::LeaderTerms::default(),
+            latest_loads: withdrawals::LatestLoads::default(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -229,7 +229,7 @@ impl Dispatch {
                 (Some(What::Withdrawn(withdrawal)), _) => {
                     self.withdraw_here(&mut inner, offer.group, withdrawal, now)
                 }
-                (Some(What::LeaderTerm(term)), _) => inner.leader_terms.note(offer.group, term),
+                (Some(What::LoadBegun(load)), _) => inner.latest_loads.note(offer.group, load),
                 (Some(What::AllOffered(shards)), _) => {
                     self.note_all_offered(&mut inner, offer.group, offers.epoch, shards, now)
                 }

@@ -1,5 +1,5 @@
 use futures_util::FutureExt;
-use mainstay_api::peer::Withdrawal;
+use mainstay_api::peer::{LoadId, Withdrawal};
 use mainstay_api::record::{ClusterRecord, MemberRecord, task_row};
 use mainstay_matching::QueueKind;
 
@@ -89,7 +89,7 @@ fn tasks_of_a_lost_shard_are_withheld_and_come_back_though_the_owners_are_stale(
 }
 
 #[test]
-fn a_withdrawal_does_not_undo_the_offer_of_a_later_leader() {
+fn a_withdrawal_does_not_undo_the_offer_of_a_later_load() {
     let now = Timestamp::from_nanos(1);
     let queue = QueueKey {
         namespace_id: "n".into(),
@@ -101,25 +101,38 @@ fn a_withdrawal_does_not_undo_the_offer_of_a_later_leader() {
         what: Some(what),
         queue: None,
     };
-    let withdrawn = |term| notice(What::Withdrawn(Withdrawal { sequence: 7, term }));
+    let begun = |load| notice(What::LoadBegun(load));
+    let withdrawn = |load| {
+        notice(What::Withdrawn(Withdrawal {
+            sequence: 7,
+            load: Some(load),
+        }))
+    };
     let row = row(&queue, 7);
     let offer = MatchedTask::Row { group: 1, row }.offer(&queue, false, 1);
 
-    // The notice of the leader of term 4 arrives before, amid or after those of the leader of term 5.
-    for position in 0..=2 {
-        let dispatch = Dispatch::new(4, true, Queues::new(Arc::default()), Arc::default());
-        let mut offers = vec![notice(What::LeaderTerm(5)), offer.clone()];
-        offers.insert(position, withdrawn(4));
-        dispatch.receive(Offers { epoch: 0, offers }, now);
-        assert_eq!(dispatch.sizes().1, 1, "at position {position}");
+    let load = |term, generation| LoadId { term, generation };
+    let later = load(5, 2);
+    let of_earlier_leader = load(4, 9);
+    let of_same_leader = load(5, 1);
 
-        let offers = vec![notice(What::LeaderTerm(4)), withdrawn(4)];
-        dispatch.receive(Offers { epoch: 0, offers }, now);
-        assert_eq!(dispatch.sizes().1, 1, "a term does not go back");
+    // The earlier notice arrives before, amid or after those of the later load.
+    for earlier in [of_earlier_leader, of_same_leader] {
+        for position in 0..=2 {
+            let dispatch = Dispatch::new(4, true, Queues::new(Arc::default()), Arc::default());
+            let mut offers = vec![begun(later), offer.clone()];
+            offers.insert(position, withdrawn(earlier));
+            dispatch.receive(Offers { epoch: 0, offers }, now);
+            assert_eq!(dispatch.sizes().1, 1, "{earlier:?} at {position}");
 
-        let offers = vec![withdrawn(5)];
-        dispatch.receive(Offers { epoch: 0, offers }, now);
-        assert_eq!(dispatch.sizes().1, 0);
+            let offers = vec![begun(earlier), withdrawn(earlier)];
+            dispatch.receive(Offers { epoch: 0, offers }, now);
+            assert_eq!(dispatch.sizes().1, 1, "the latest load does not go back");
+
+            let offers = vec![withdrawn(later)];
+            dispatch.receive(Offers { epoch: 0, offers }, now);
+            assert_eq!(dispatch.sizes().1, 0);
+        }
     }
 }
 
