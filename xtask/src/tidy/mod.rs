@@ -13,6 +13,7 @@ mod platform;
 mod rust;
 mod spawns;
 mod tree;
+mod unit_tests;
 mod words;
 
 use std::path::Path;
@@ -29,6 +30,7 @@ pub fn check() -> Result<(), Failure> {
     platform::check(&tree, &mut offences);
     durations::check(&tree, &mut offences);
     byte_limits::check(&tree, &mut offences);
+    unit_tests::check(&tree, &mut offences);
     layers::check(&tree, &mut offences);
     modules::CRATES
         .iter()
