@@ -160,9 +160,9 @@ impl Temporal {
             "ImportWorkflowExecution" => self.import(decoded(request)).await,
             "RefreshWorkflowTasks" => {
                 let refresh: RefreshWorkflowTasksRequest = decoded(request);
-                let workflow_id = refresh.execution.unwrap_or_default().workflow_id;
+                let run = refresh.execution.unwrap_or_default();
                 let mut state = Arc::clone(&self.state).lock_owned().await;
-                in_server(async move { state.runs.hear_from(&workflow_id).await }).await;
+                in_server(async move { state.runs.refresh(&run).await }).await;
                 Ok(Bytes::new())
             }
             _ => {

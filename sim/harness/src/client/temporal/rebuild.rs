@@ -122,6 +122,17 @@ fn pending_work(events: &[HistoryEvent]) -> Description {
     }
 }
 
+/// Whether the run has closed, and another one continues it. It knows the outcomes that the tenant's workflows have.
+pub(super) fn names_successor(events: &[HistoryEvent]) -> bool {
+    match events.last().and_then(|last| last.attributes.as_ref()) {
+        Some(A::WorkflowExecutionContinuedAsNewEventAttributes(_)) => true,
+        Some(A::WorkflowExecutionTimedOutEventAttributes(ended)) => {
+            !ended.new_execution_run_id.is_empty()
+        }
+        _ => false,
+    }
+}
+
 /// The namespace ids by which the events name a parent or a child.
 pub(super) fn namespace_ids_of_relatives(events: &[HistoryEvent]) -> impl Iterator<Item = &String> {
     events.iter().filter_map(|event| match &event.attributes {

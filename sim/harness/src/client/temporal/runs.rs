@@ -47,6 +47,8 @@ pub(super) struct Runs {
     parked: BTreeMap<String, Parked>,
     /// The task id of each imported run's last event, by run id.
     task_ids: BTreeMap<String, i64>,
+    /// The ids of the imported runs that name a successor.
+    continued: BTreeSet<String>,
 }
 
 impl Imported {
@@ -95,6 +97,7 @@ impl Runs {
             namespace_id,
             parked: BTreeMap::new(),
             task_ids: BTreeMap::new(),
+            continued: BTreeSet::new(),
         }
     }
 
@@ -158,6 +161,9 @@ impl Runs {
             });
         }
         self.task_ids.insert(run.id.run_id.clone(), task_id);
+        if rebuild::names_successor(&run.events) {
+            self.continued.insert(run.id.run_id.clone());
+        }
 
         if !run.is_open() {
             self.store(&run, is_current).await;
@@ -182,8 +188,15 @@ impl Runs {
         self.parked.insert(workflow_id, Parked { run, awaited_ids });
     }
 
+    /// Has a closed run tell its parent again. Only the last run of a chain does, even if its successor is not imported yet.
+    pub(super) async fn refresh(&mut self, run: &WorkflowExecution) {
+        if !self.continued.contains(&run.run_id) {
+            self.hear_from(&run.workflow_id).await;
+        }
+    }
+
     /// A workflow was imported as open, or tells its parent again. Stores the runs that then wait for no child.
-    pub(super) async fn hear_from(&mut self, workflow_id: &str) {
+    async fn hear_from(&mut self, workflow_id: &str) {
         // The workflow itself goes first. A stored parent asks for its child at once, and takes a missing one for lost.
         let mut in_order = Vec::from_iter(std::mem::take(&mut self.parked));
         in_order.sort_by_key(|(id, _)| id != workflow_id);
