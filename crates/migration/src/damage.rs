@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 
 use crate::runs::Run;
 use crate::server::request;
+use crate::tries::{READ_AGAIN_AFTER, Setback, Tries};
 use crate::{Error, Migration, Result, Side};
 
 impl Error {
@@ -74,6 +75,24 @@ impl Run {
 }
 
 impl Migration {
+    /// Repeats a read of the source while it fails as a damaged run does, since a passing failure of the source's database looks
+    /// the same. Only an error that outlasts these tries may be taken for damage.
+    pub(crate) async fn retry_if_damaged<T, F>(&self, read: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let mut tries = Tries::default();
+        loop {
+            match Box::pin(read()).await {
+                Err(error) if error.is_damage() && tries.outlast(Setback::FailedRead) => {
+                    tries = tries.after(Setback::FailedRead);
+                    self.host.sleep(READ_AGAIN_AFTER.get()).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
     /// Reads the events of a run that the source has just described, as [`crate::server::Server::history`] does. A history
     /// that is missing is damage.
     pub(crate) async fn source_history(&self, run: &Run, bytes_max: usize) -> Result<Vec<Bytes>> {

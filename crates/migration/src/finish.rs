@@ -17,7 +17,7 @@ use crate::leftovers::RESTORE_ACCESS;
 use crate::list_lag::Lag;
 use crate::missed::Move;
 use crate::passes::{RunList, SETTLE_TIMEOUT};
-use crate::runs::{READ_AGAIN_AFTER, READS_MIN, Run};
+use crate::runs::Run;
 use crate::server::{call, found, request};
 use crate::{Error, Migration, Phase, Result};
 
@@ -194,20 +194,13 @@ impl Migration {
     async fn visit_runs(&self, list: RunList, visit: Visit) -> Result<bool> {
         let has_terminated = &AtomicBool::new(false);
         let visit_one = |id: WorkflowExecution| async move {
-            let mut reads = 1;
-            loop {
-                match Box::pin(self.visit_run(&id, visit)).await {
-                    Ok(is_terminated) => {
-                        has_terminated.fetch_or(is_terminated, Ordering::Relaxed);
-                        return Ok(());
-                    }
-                    Err(error) if error.is_damage() && reads < READS_MIN => reads += 1,
-                    Err(error) if error.is_damage() => {
-                        return self.report_damaged(&id, &error).await;
-                    }
-                    Err(error) => return Err(error.about(&id.workflow_id)),
+            match self.retry_if_damaged(|| self.visit_run(&id, visit)).await {
+                Ok(is_terminated) => {
+                    has_terminated.fetch_or(is_terminated, Ordering::Relaxed);
+                    Ok(())
                 }
-                self.host.sleep(READ_AGAIN_AFTER.get()).await;
+                Err(error) if error.is_damage() => self.report_damaged(&id, &error).await,
+                Err(error) => Err(error.about(&id.workflow_id)),
             }
         };
 

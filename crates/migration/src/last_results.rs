@@ -15,6 +15,12 @@ use crate::runs::execution;
 use crate::server::{Server, found, request};
 use crate::{Migration, Result};
 
+/// What a schedule gives to its next workflow, encoded. Each part is empty if there is none.
+struct LastResult {
+    result: Bytes,
+    failure: Bytes,
+}
+
 impl Server {
     /// The attributes of the first event of a run that passes `filter`. `None` if there is no such run or event.
     pub(crate) async fn first_event(
@@ -36,27 +42,25 @@ impl Server {
         Ok(event.and_then(|event| event.attributes))
     }
 
-    /// Fills in the last result and failure from the chain of runs that begins with `first`. Returns whether this server has it.
-    async fn read_last_result(
-        &self,
-        first: &WorkflowExecution,
-        copy: &mut ScheduleCopy,
-    ) -> Result<bool> {
+    /// Reads the last result and failure from the chain of runs that begins with `first`. `None` if this server lacks that run.
+    async fn read_last_result(&self, first: &WorkflowExecution) -> Result<Option<LastResult>> {
         let first_event = self
             .first_event(first, HistoryEventFilterType::AllEvent)
             .await?;
         let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = first_event else {
-            return Ok(false);
+            return Ok(None);
         };
-        copy.last_result = encoded(started.last_completion_result);
-        copy.last_failure = encoded(started.continued_failure);
+        let mut last = LastResult {
+            result: encoded(started.last_completion_result),
+            failure: encoded(started.continued_failure),
+        };
 
         // A workflow that is still open reports its close to the copy of the schedule.
         let latest = self.describe(&execution(&first.workflow_id, "")).await?;
         let Some(closed) =
             latest.filter(|run| !run.is_open() && run.info.first_run_id == first.run_id)
         else {
-            return Ok(true);
+            return Ok(Some(last));
         };
 
         let close_event = self
@@ -64,15 +68,15 @@ impl Server {
             .await?;
         match close_event {
             Some(Attributes::WorkflowExecutionCompletedEventAttributes(completed)) => {
-                copy.last_result = encoded(completed.result);
-                copy.last_failure = Bytes::new();
+                last.result = encoded(completed.result);
+                last.failure = Bytes::new();
             }
             Some(Attributes::WorkflowExecutionFailedEventAttributes(failed)) => {
-                copy.last_failure = encoded(failed.failure);
+                last.failure = encoded(failed.failure);
             }
             _ => {}
         }
-        Ok(true)
+        Ok(Some(last))
     }
 }
 
@@ -108,16 +112,20 @@ impl Migration {
         };
 
         // The target has the workflow unless the user has left it out, and its calls do not count against the source's rate.
-        if self.target.read_last_result(first, copy).await? {
-            return Ok(());
+        let mut last = self.target.read_last_result(first).await?;
+        if last.is_none() {
+            let read = || self.source.read_last_result(first);
+            last = match self.retry_if_damaged(read).await {
+                // A damaged run that has closed is left out, and must not stop the migration here either.
+                Err(error) if error.is_damage() => None,
+                read => read?,
+            };
         }
 
-        // A damaged run that has closed is left out, and must not stop the migration here either.
-        let is_found = match self.source.read_last_result(first, copy).await {
-            Err(error) if error.is_damage() => false,
-            read => read?,
-        };
-        if !is_found {
+        if let Some(last) = last {
+            copy.last_result = last.result;
+            copy.last_failure = last.failure;
+        } else {
             self.warn(
                 "schedule",
                 &copy.schedule_id,

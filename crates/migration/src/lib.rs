@@ -55,6 +55,7 @@ mod takeover;
 mod target_limits;
 pub mod temporal_admin;
 mod terminated;
+mod tries;
 mod version;
 
 pub use departure::{Departure, DepartureOptions, DepartureReport};

@@ -19,8 +19,9 @@ use mainstay_base::sync::lock;
 use crate::passes::SETTLE_TIMEOUT;
 use crate::roster::Copied;
 use crate::run_checks::{self, Obstacle};
-use crate::runs::{READ_AGAIN_AFTER, RELATIVES_MAX, Run, decoded, exact_copy, execution};
+use crate::runs::{RELATIVES_MAX, Run, decoded, exact_copy, execution};
 use crate::terminated::GENERATIONS_MAX;
+use crate::tries::READ_AGAIN_AFTER;
 use crate::{Migration, Result};
 
 /// How many families that cannot move are remembered, so that each of their members does not read all the others again.

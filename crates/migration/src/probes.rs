@@ -102,7 +102,8 @@ impl Migration {
         probe: Q,
         steps: &str,
     ) -> Result<()> {
-        if let Some(refusal) = judge(server.call(&probe).await)? {
+        let answer = self.retry_if_damaged(|| server.call(&probe)).await;
+        if let Some(refusal) = judge(answer)? {
             self.block_for(&refusal, steps);
         }
         Ok(())

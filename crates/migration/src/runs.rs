@@ -12,22 +12,16 @@ use mainstay_api::temporal::workflow::v1::{WorkflowExecutionExtendedInfo, Workfl
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::limits::IMPORT_SIZE_MAX;
 use mainstay_base::sync::lock;
-use mainstay_base::{Knob, Reason, sometimes};
+use mainstay_base::{Reason, sometimes};
 use prost::Message;
 use tonic::Code;
 
 use crate::run_checks::{self, Obstacle, SKIP_OR_END};
 use crate::server::{Server, call, found, request};
 use crate::target_limits::RAISE_SETTING;
+use crate::tries::{READ_AGAIN_AFTER, Setback, Tries};
 use crate::{Error, Migration, Result};
 
-pub(crate) const READ_AGAIN_AFTER: Knob<Duration> = Knob::near(
-    "migration: read a busy run again after",
-    Duration::from_millis(500),
-);
-/// A busy or damaged run is read at least this many times, even after the pass's deadline. One whose predecessor is still
-/// open at the target gets as many imports.
-pub(crate) const READS_MIN: u32 = 4;
 /// The most relatives that are followed from one listed run. It bounds the stack, and ends a cycle in
 /// what the source says.
 pub(crate) const RELATIVES_MAX: usize = 10_000;
@@ -223,25 +217,25 @@ impl Migration {
         first: WorkflowExecution,
         pass: Pass,
     ) -> Result<CopyResult> {
-        // The runs that are still to be copied, each with the number of its next read, and of its next import. They are counted
-        // apart, or a run that was busy for long would have no try left to copy its predecessor first.
-        let mut stack = vec![(first.clone(), 1, 1)];
+        // The runs that are still to be copied, each with its earlier tries.
+        let mut stack = vec![(first.clone(), Tries::default())];
         let mut result = CopyResult::default();
         let mut followed = 0;
 
-        while let Some((run, reads, imports)) = stack.pop() {
+        while let Some((run, tries)) = stack.pop() {
             // A pass ahead runs while the source still works, and leaves busy runs for later. The final one waits.
             let may_wait = match pass {
                 Pass::Ahead => false,
-                Pass::Final(deadline) => self.host.uptime() < deadline || reads < READS_MIN,
+                Pass::Final(deadline) => {
+                    self.host.uptime() < deadline || tries.outlast(Setback::Busy)
+                }
             };
 
             let mut seen = Seen::default();
             let outcome = match Box::pin(self.try_copy(&run, pass, &mut seen)).await {
-                // The source's answer does not tell damage from a passing failure of its database.
-                Err(error) if error.is_damage() && reads < READS_MIN => {
+                Err(error) if error.is_damage() && tries.outlast(Setback::FailedRead) => {
                     self.host.sleep(READ_AGAIN_AFTER.get()).await;
-                    stack.push((run, reads + 1, imports));
+                    stack.push((run, tries.after(Setback::FailedRead)));
                     continue;
                 }
                 Err(error) if error.is_damage() => {
@@ -256,9 +250,11 @@ impl Migration {
             match outcome {
                 Outcome::Done { is_new_workflow } => result.has_new_workflow |= is_new_workflow,
                 // The target still has the run `stale` of this workflow as open, so that one is copied first.
-                Outcome::Behind(stale) if imports < READS_MIN => {
+                Outcome::Behind(stale) if tries.outlast(Setback::OpenPredecessor) => {
                     sometimes!("migration: predecessor copied first");
-                    stack.extend([run.clone(), stale].map(|run| (run, reads + 1, imports + 1)));
+                    let tries = tries.after(Setback::OpenPredecessor);
+                    stack.push((run.clone(), tries));
+                    stack.push((stale, tries.of_predecessor()));
                 }
                 // The final pass will come back to it.
                 Outcome::Behind(_) | Outcome::Stopped(Obstacle::Busy(_)) if pass == Pass::Ahead => {
@@ -274,7 +270,7 @@ impl Migration {
                 Outcome::Stopped(Obstacle::Busy(_)) if may_wait => {
                     sometimes!("migration: busy run read again");
                     self.host.sleep(READ_AGAIN_AFTER.get()).await;
-                    stack.push((run.clone(), reads + 1, imports));
+                    stack.push((run.clone(), tries.after(Setback::Busy)));
                 }
                 Outcome::Stopped(Obstacle::Busy(problem)) => {
                     self.block(
@@ -307,7 +303,11 @@ impl Migration {
                     "repeat the command",
                 );
             } else {
-                stack.extend(relatives.into_iter().map(|relative| (relative, 1, 1)));
+                stack.extend(
+                    relatives
+                        .into_iter()
+                        .map(|relative| (relative, Tries::default())),
+                );
             }
         }
         Ok(result)
@@ -404,7 +404,7 @@ impl Migration {
             .is_none_or(|copy| copy.fingerprint() != run.fingerprint());
         // The final pass must not copy a run while a message between it and a child is under way.
         if is_final && (has_changed || run.is_open()) {
-            let obstacle = match self.check_relations(&run).await {
+            let obstacle = match self.retry_if_damaged(|| self.check_relations(&run)).await {
                 Err(error) if error.is_damage() => run.is_open().then(|| {
                     Obstacle::Lasting(format!("the source cannot read a child of it: {error}"))
                 }),

@@ -71,7 +71,11 @@ impl Migration {
     /// # Errors
     /// If the call fails.
     pub async fn skip(&mut self, id: &str) -> Result<bool> {
-        let root_id = match self.source.describe(&execution(id, "")).await {
+        let current = execution(id, "");
+        let root_id = match self
+            .retry_if_damaged(|| self.source.describe(&current))
+            .await
+        {
             // The family of a damaged run is not known. If its parent waits for it, that one is named as a blocker too.
             Err(error) if error.is_damage() => id.to_owned(),
             described => match described? {

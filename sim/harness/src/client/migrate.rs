@@ -15,7 +15,7 @@ use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use serde_json::{Value, json};
 use tonic::{Code, Request, Status};
 
-use crate::client::faulty_source::{DENIAL, FaultySource, SourceFaults};
+use crate::client::faulty_source::{DENIAL, FaultySource, PASSING_FAILURE, SourceFaults};
 use crate::client::namespace::Namespace;
 use crate::client::temporal::Temporal;
 use crate::client::{Client, is_calm_since, passing};
@@ -161,6 +161,14 @@ pub(crate) async fn migrate(
         };
         trace::event(ending.clone());
 
+        if let Ok(report) = &ended {
+            let mut findings = report.blockers.listed.iter().chain(&report.warnings.listed);
+            let mistaken = findings.find(|finding| is_mistaken_for_damage(finding));
+            ensure(mistaken.is_none(), Invariant::CopiesFollowOriginals, || {
+                format!("a passing failure was taken for damage: {mistaken:?}")
+            });
+        }
+
         let is_expected = |blocker: &Finding| is_expected(blocker, step, &proxy.faults);
         let is_transient = match &ended {
             Ok(report) if report.blockers.listed.iter().all(is_expected) => {
@@ -212,6 +220,11 @@ fn is_denial(blocker: &Finding) -> bool {
     blocker.problem.contains(DENIAL)
 }
 
+/// Whether a finding says that the source cannot read a run, where it has only failed for a moment.
+fn is_mistaken_for_damage(finding: &Finding) -> bool {
+    finding.problem.contains("cannot read") && finding.problem.contains(PASSING_FAILURE)
+}
+
 /// Whether a fault of the cluster, or a late call of a killed process, explains why a process has failed.
 pub(super) fn is_transient(error: &Error, began: Duration, was_killed: bool) -> bool {
     let (method, status) = match error {
@@ -222,6 +235,9 @@ pub(super) fn is_transient(error: &Error, began: Duration, was_killed: bool) -> 
     // Only the faulty source answers so.
     if [Code::DataLoss, Code::Unimplemented].contains(&status.code()) {
         return false;
+    }
+    if status.message().contains(PASSING_FAILURE) {
+        return true;
     }
 
     let is_overtaken = status.message().contains("has another");

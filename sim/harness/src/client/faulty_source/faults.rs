@@ -64,7 +64,7 @@ pub struct SourceFaults {
     pub hides_run: bool,
     /// So many rows of open runs never change again.
     pub stale_rows: u32,
-    /// A call waits up to so long, and now and then its answer is lost.
+    /// A call waits up to so long, and now and then its answer is lost, or a read of a run fails once.
     pub delay_ms: u64,
     /// Further calls within a second are refused. Zero: there is no limit.
     pub calls_per_second: u32,

@@ -27,6 +27,10 @@ pub(crate) use old_version::EXTENDED_INFO_SINCE;
 
 /// The message with which a call is denied, as Temporal has it.
 pub(crate) const DENIAL: &str = "Request unauthorized.";
+/// The message with which a read fails although nothing is damaged.
+pub(crate) const PASSING_FAILURE: &str = "the database has lost a connection";
+/// There are fewer such failures than a run gets reads, so none of them may be taken for damage.
+const PASSING_FAILURES_MAX: u32 = 3;
 const LIST: &str = "/temporal.api.workflowservice.v1.WorkflowService/ListWorkflowExecutions";
 
 /// The proxy. It outlives the command's processes.
@@ -42,6 +46,8 @@ struct State {
     damaged: Vec<String>,
     /// How many calls were denied so far.
     denials: u64,
+    /// How many reads have failed with [`PASSING_FAILURE`].
+    passing_failures: u32,
     /// The second of the simulator's time in which `calls_in_second` were counted.
     second: u64,
     calls_in_second: u32,
@@ -54,6 +60,7 @@ impl FaultySource {
             lists: Lists::new(&faults),
             damaged: Vec::new(),
             denials: 0,
+            passing_failures: 0,
             second: 0,
             calls_in_second: 0,
         };
@@ -126,7 +133,7 @@ impl FaultySource {
         })
     }
 
-    /// Fails if the call is denied, over the rate limit, or meets a damaged history.
+    /// Fails if the call is denied, is over the rate limit, or meets a damaged history or a failing database.
     fn admit(&self, method: &str, request: &[u8]) -> Result<(), Status> {
         let mut state = lock(&self.state);
 
@@ -160,6 +167,17 @@ impl FaultySource {
                     "corrupted history event batch, eventID is not contiguous",
                 ));
             }
+        }
+
+        let reads_run = matches!(
+            method,
+            "DescribeWorkflowExecution" | "GetWorkflowExecutionHistory"
+        );
+        let may_fail = self.faults.delay_ms > 0 && state.passing_failures < PASSING_FAILURES_MAX;
+        if reads_run && may_fail && jitter(0..40) == 0 {
+            sometimes!("faulty source: a read fails once");
+            state.passing_failures += 1;
+            return Err(Status::internal(PASSING_FAILURE));
         }
         Ok(())
     }
