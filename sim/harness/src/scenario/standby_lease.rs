@@ -26,6 +26,8 @@ use crate::world::{World, membership};
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// A node that reaches the bucket, or a peer that does, has a lease again within this time.
 const RESUMES_WITHIN: Duration = Duration::from_secs(30);
+/// How long a split may keep the lease from the archive before the straggler comes back.
+const SPLIT_PATIENCE: Duration = Duration::from_secs(30);
 /// For clocks that drift, and for nodes that learn of a new lease late.
 const SLACK: Duration = Duration::from_secs(3);
 
@@ -60,8 +62,17 @@ impl Lease {
             let end = archive.end().await.ok().flatten();
             end.is_some_and(|end| end.lease_s == Some(lease_s))
         };
+        let configured_at = trace::now();
         while !is_archived().await {
             SimRuntime::sleep(LOOK_EVERY).await;
+
+            // The straggler does not know a split's new shard, and its partner may be cut off. That shard then has no quorum, so
+            // the cluster can create no restore point.
+            let is_held_up_by_split =
+                trace::now() > configured_at + SPLIT_PATIENCE && world.is_split_under_way();
+            if let Some(straggler) = straggler.take_if(|_| is_held_up_by_split) {
+                straggler.end().await;
+            }
         }
 
         let lease = Self {
