@@ -163,7 +163,7 @@ pub(crate) async fn migrate(
 
         if let Ok(report) = &ended {
             let mut findings = report.blockers.listed.iter().chain(&report.warnings.listed);
-            let mistaken = findings.find(|finding| is_mistaken_for_damage(finding));
+            let mistaken = findings.find(|finding| is_mistaken_for_damage(finding, proxy));
             ensure(mistaken.is_none(), Invariant::CopiesFollowOriginals, || {
                 format!("a passing failure was taken for damage: {mistaken:?}")
             });
@@ -221,8 +221,11 @@ fn is_denial(blocker: &Finding) -> bool {
 }
 
 /// Whether a finding says that the source cannot read a run, where it has only failed for a moment.
-fn is_mistaken_for_damage(finding: &Finding) -> bool {
-    finding.problem.contains("cannot read") && finding.problem.contains(PASSING_FAILURE)
+fn is_mistaken_for_damage(finding: &Finding, proxy: &FaultySource) -> bool {
+    // The last read of a run that is damaged indeed may meet a passing failure, too.
+    finding.problem.contains("cannot read")
+        && finding.problem.contains(PASSING_FAILURE)
+        && !proxy.is_damaged(&finding.id)
 }
 
 /// Whether a fault of the cluster, or a late call of a killed process, explains why a process has failed.

@@ -44,6 +44,11 @@ pub(super) fn set(namespace: &str, name: &str, value: &str) -> Result<(), Mistak
     match (name, value) {
         ("limits", "small") => configuration::set_limits(namespace, small_limits()),
         ("limits", "usual") => configuration::set_limits(namespace, Limits::default()),
+        ("run-limits", fields) => {
+            let usual = Limits::default();
+            let run = changed!(usual.run, fields, [history_count]);
+            configuration::set_limits(namespace, Limits { run, ..usual });
+        }
         ("limits", fields) => configuration::set_limits(
             namespace,
             changed!(

@@ -94,6 +94,11 @@ impl FaultySource {
         lock(&self.state).damaged.push(workflow_id.into());
     }
 
+    /// Whether [`Self::damage`] was called for this workflow.
+    pub(crate) fn is_damaged(&self, workflow_id: &str) -> bool {
+        lock(&self.state).damaged.iter().any(|id| id == workflow_id)
+    }
+
     /// How many calls it has denied so far.
     pub(crate) fn denials(&self) -> u64 {
         lock(&self.state).denials
