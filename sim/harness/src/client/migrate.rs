@@ -78,6 +78,12 @@ impl Host for Connections {
         path: String,
         request: Request<Frame>,
     ) -> BoxFuture<'_, Result<Bytes, Status>> {
+        // The simulator's clients have deadlines of their own, but a real one would wait for ever for a server that hangs.
+        let has_timeout = request.metadata().contains_key("grpc-timeout");
+        ensure(has_timeout, Invariant::EverythingCompletes, || {
+            format!("a migration calls {path} without a timeout")
+        });
+
         Box::pin(async move {
             let is_stalled = lock(&self.stalled)
                 .take_if(|method| path.rsplit('/').next() == Some(method.as_str()))
