@@ -140,6 +140,25 @@ async def test_versions_move_although_no_list_shows_them(source: Server, old: Pl
     assert describe(new, "missed").workflow_execution_info.versioning_info.version == f"{DEPLOYMENT}.old"
 
 
+async def test_closed_run_keeps_its_revision_although_no_list_shows_its_deployment(
+    source: Server, old: PlainClient, target: Server, new: PlainClient
+) -> None:
+    def revision(client: PlainClient) -> int:
+        return describe(client, "closed").workflow_execution_info.versioning_info.revision_number
+
+    register(old, {"old": {("Workflow", "orders")}})
+    route(old, "old")
+    await_current(old, "orders", "old")
+    start_on(old, "orders", "closed")
+    decide_as(old, "old", "AUTO_UPGRADE", "orders", complete_workflow_execution={})
+    until(lambda: old.call("CountWorkflowExecutions", query="ExecutionStatus = 'Completed'").count)
+
+    with Relay(source) as relay:
+        relay.intercept("ListWorkerDeployments", lambda _call, _forward: b"")
+        await Command(relay.address, target.address, "-n", old.namespace)(*CUTOVER)
+    assert revision(new) == revision(old) > 0
+
+
 @long
 @pytest.mark.parametrize("minor", [27, 28])
 async def test_pinned_activity_of_a_self_built_temporal_stays_on_its_version(minor: int, target: Server, tmp_path: Path) -> None:

@@ -3,6 +3,8 @@
 //! The task queues decide about data. A pinned run's activity stays on the run's version only in a queue that this version
 //! is known to have, and a version's workers may come to the target long after those of another.
 
+use std::collections::BTreeSet;
+
 use futures_util::TryStreamExt;
 use mainstay_api::admin::{DeploymentCopy, ImportCopyRequest};
 use mainstay_api::log::ImportCopy;
@@ -26,6 +28,14 @@ use crate::{Migration, Result};
 const KIND: &str = "worker deployment";
 /// What Temporal answers to a call about deployments while they are turned off, or before it had them.
 const TURNED_OFF: [Code; 2] = [Code::PermissionDenied, Code::Unimplemented];
+
+/// What the current pass has done about worker deployments.
+#[derive(Default)]
+pub(crate) struct DeploymentsOfPass {
+    pub(crate) copied: Vec<DeploymentRecord>,
+    /// The names that were looked up for closed runs. Millions of these may name one deployment that is deleted.
+    named_by_closed_runs: BTreeSet<String>,
+}
 
 impl Server {
     /// Describes a worker deployment. `None` if it does not exist.
@@ -70,8 +80,8 @@ impl Server {
 impl Migration {
     /// Makes the target's deployments like the source's. A dry run only checks them.
     pub(crate) async fn copy_deployments(&self) -> Result<()> {
-        let mut copied = self.deployments.lock().await;
-        copied.clear();
+        let mut of_pass = self.deployments.lock().await;
+        *of_pass = DeploymentsOfPass::default();
         let mut names = self.source.deployment_names().await?;
 
         // An earlier pass may have copied a deployment that the source has deleted since, or does not list yet. The deleted
@@ -90,7 +100,7 @@ impl Migration {
         }
 
         for name in names {
-            self.copy_deployment(&name, &mut copied).await?;
+            self.copy_deployment(&name, &mut of_pass.copied).await?;
         }
         Ok(())
     }
@@ -106,13 +116,35 @@ impl Migration {
             return self.check_deployment_has_moved(name).await;
         }
 
-        let mut copied = self.deployments.lock().await;
-        match self.copy_deployment(name, &mut copied).await {
+        let mut of_pass = self.deployments.lock().await;
+        match self.copy_deployment(name, &mut of_pass.copied).await {
             Err(error) if error.is(&TURNED_OFF) => Ok(Some(Obstacle::Lasting(format!(
                 "its worker deployment {name:?} cannot be read: {error}"
             )))),
             result => result.map(|()| None),
         }
+    }
+
+    /// Copies the deployment of a closed run if this pass has not, since the source's list may lag. The target clears a run's
+    /// routing revision unless it has the deployment, and no later pass copies a closed run again.
+    pub(crate) async fn copy_deployment_of_closed(&self, run: &Run) -> Result<()> {
+        let name = &run.info.worker_deployment_name;
+        let versioning = run.info.versioning_info.as_ref();
+        let has_revision = versioning.is_some_and(|versioning| versioning.revision_number > 0);
+        if name.is_empty() || !has_revision || self.has_target_opened() {
+            return Ok(());
+        }
+
+        let mut of_pass = self.deployments.lock().await;
+        if of_pass.named_by_closed_runs.contains(name) {
+            return Ok(());
+        }
+
+        // A closed run is routed nowhere, so it also moves if its deployment cannot be read.
+        let copied = self.copy_deployment(name, &mut of_pass.copied).await;
+        unless(copied, &TURNED_OFF)?;
+        of_pass.named_by_closed_runs.insert(name.clone());
+        Ok(())
     }
 
     /// For a run that the cutover has missed. An open target takes no copies of deployments, since its operator may have

@@ -52,7 +52,7 @@ impl Migration {
 
         let versions: usize = {
             let deployments = self.deployments.lock().await;
-            deployments.iter().map(|it| it.versions.len()).sum()
+            deployments.copied.iter().map(|it| it.versions.len()).sum()
         };
         let limited_seconds =
             self.fence_seconds(queues).await + versions as f64 / VERSION_READS_PER_SECOND;

@@ -485,9 +485,9 @@ impl Migration {
         if is_final {
             self.check_late_use(run, copy, &events);
         }
-        if run.is_open()
-            && let Some(obstacle) = self.check_history(run, &events).await?
-        {
+        if !run.is_open() {
+            self.copy_deployment_of_closed(run).await?;
+        } else if let Some(obstacle) = self.check_history(run, &events).await? {
             return Ok(Some(Outcome::Stopped(obstacle)));
         }
 

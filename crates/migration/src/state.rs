@@ -11,7 +11,7 @@ use mainstay_api::admin::{
     GetMigrationRequest, ImportCopyRequest, MigrationLimits, PutMigrationRequest,
 };
 use mainstay_api::log::{ImportCopy, import_copy::Change};
-use mainstay_api::record::{DeploymentRecord, MigrationRecord};
+use mainstay_api::record::MigrationRecord;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::sync::lock;
 use mainstay_base::time::NANOS_PER_SECOND;
@@ -20,6 +20,7 @@ use mainstay_runtime::Quota;
 use tonic::Code;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::deployments::DeploymentsOfPass;
 use crate::server::{Server, call, unless};
 use crate::shared_fields::shared_fields;
 use crate::{Error, Finding, Host, Phase, Report, Result, Side};
@@ -84,8 +85,8 @@ pub struct Migration {
     pub(crate) report: Mutex<Report>,
     /// What the target accepts, as it said at the start of this pass.
     pub(crate) target_limits: Mutex<MigrationLimits>,
-    /// The worker deployments that this pass has copied. It is held while one is copied.
-    pub(crate) deployments: tokio::sync::Mutex<Vec<DeploymentRecord>>,
+    /// It is held while a worker deployment is copied.
+    pub(crate) deployments: tokio::sync::Mutex<DeploymentsOfPass>,
     /// Bounds the memory of the histories that are being copied or compared.
     pub(crate) histories: Quota,
     /// The shortest timeouts of activities that have no attempt left, in nanoseconds, with their workflows.
