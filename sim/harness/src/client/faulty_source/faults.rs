@@ -58,7 +58,7 @@ pub struct Denial {
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct SourceFaults {
-    /// Lists and counts show a client's start and a termination so much later.
+    /// Lists and counts show a client's start and a termination so much later, and no worker deployment until the cutover.
     pub list_lag_ms: u64,
     /// One workflow is in no list until the target is open.
     pub hides_run: bool,

@@ -189,7 +189,9 @@ impl FaultySource {
 
     /// Notes what a successful call has changed, and turns its response into this source's.
     fn distort(&self, method: &str, request: &[u8], response: Bytes) -> Bytes {
-        let lists = &mut lock(&self.state).lists;
+        let State { stage, lists, .. } = &mut *lock(&self.state);
+        let is_list_of_deployments_late = self.faults.list_lag_ms > 0 && *stage == Stage::Prepare;
+
         match method {
             "StartWorkflowExecution" => {
                 let start: api::StartWorkflowExecutionRequest = decoded(request);
@@ -208,6 +210,11 @@ impl FaultySource {
                     page.executions = lists.distort(&decoded(request), rows);
                 },
             ),
+            "ListWorkerDeployments" if is_list_of_deployments_late => {
+                api::ListWorkerDeploymentsResponse::default()
+                    .encode_to_vec()
+                    .into()
+            }
             "GetWorkflowExecutionHistory" if self.faults.sends_raw_history => {
                 changed(&response, encode_history)
             }

@@ -1,5 +1,6 @@
-//! Two runs on an old worker version: one is pinned and has an activity on a second queue, and one is on its way to the new
-//! version. The versions and both runs must arrive as they are, and no worker of the new version may get that activity.
+//! Three runs on an old worker version: one is pinned and has an activity on a second queue, one is on its way to the new
+//! version, and one has ended. The versions and the runs must arrive as they are, and no worker of the new version may get
+//! that activity.
 
 use serde_json::{Value, json};
 
@@ -9,6 +10,8 @@ use crate::models::episode::{Episode, NEVER, command, expect, items, merged, uni
 const DEPLOYMENT: &str = "versioned";
 const PINNED: &str = "pinned";
 const MOVING: &str = "moving";
+const ENDED: &str = "ended";
+const RUNS: [&str; 3] = [PINNED, MOVING, ENDED];
 /// The queue of the pinned run's activity. Each run has a queue of its own name for its workflow tasks.
 const SECOND_QUEUE: &str = "second";
 /// How often a poll is tried for a task that waits. Each can be lost to a fault.
@@ -60,7 +63,7 @@ async fn make_current(episode: &Episode<'_>, build: &str) -> Option<Value> {
         .await
 }
 
-/// Leaves both runs in their states, with `old` draining and `new` current.
+/// Leaves the runs in their states, with `old` draining and `new` current.
 async fn work(episode: &Episode<'_>) -> Option<()> {
     for build in ["old", "new"] {
         poll(episode, build, "Activity", SECOND_QUEUE).await?;
@@ -76,7 +79,11 @@ async fn work(episode: &Episode<'_>) -> Option<()> {
     });
     let pin = json!({"versioning_behavior": "VERSIONING_BEHAVIOR_PINNED", "commands": [command("schedule_activity_task", activity)]});
     let follow = json!({"versioning_behavior": "VERSIONING_BEHAVIOR_AUTO_UPGRADE"});
-    for (workflow_id, completion) in [(PINNED, pin), (MOVING, follow)] {
+    let end = merged(
+        follow.clone(),
+        json!({"commands": [command("complete_workflow_execution", json!({}))]}),
+    );
+    for (workflow_id, completion) in [(PINNED, pin), (MOVING, follow), (ENDED, end)] {
         let method = "RespondWorkflowTaskCompleted";
         answer(episode, "old", workflow_id, method, completion).await?;
     }
@@ -113,7 +120,7 @@ async fn read_state(episode: &Episode<'_>) -> Vec<(&'static str, Value, Value)> 
         shown.push((method, request, answer));
     }
 
-    for workflow_id in [PINNED, MOVING] {
+    for workflow_id in RUNS {
         let method = "DescribeWorkflowExecution";
         let request = json!({"execution": {"workflow_id": workflow_id}});
         let described = episode.read(method, &request).await;
@@ -127,7 +134,7 @@ async fn read_state(episode: &Episode<'_>) -> Vec<(&'static str, Value, Value)> 
 impl Versions {
     /// Creates the versions and their runs at the source.
     pub(super) async fn set_up(source: &Episode<'_>) -> Self {
-        for workflow_id in [PINNED, MOVING] {
+        for workflow_id in RUNS {
             let start = json!({
                 "workflow_id": workflow_id, "workflow_type": {"name": DEPLOYMENT}, "task_queue": {"name": workflow_id},
                 "request_id": workflow_id, "workflow_id_reuse_policy": "WORKFLOW_ID_REUSE_POLICY_REJECT_DUPLICATE",
@@ -143,7 +150,7 @@ impl Versions {
         Self { shown }
     }
 
-    /// Checks the namespace in which the work goes on, and terminates both runs there.
+    /// Checks the namespace in which the work goes on, and terminates the open runs there.
     pub(super) async fn check_and_end(&self, episode: &Episode<'_>) {
         if let Some(shown) = &self.shown {
             for (method, request, answer) in shown {
@@ -152,7 +159,7 @@ impl Versions {
             check_pin(episode).await;
         }
 
-        for workflow_id in [PINNED, MOVING] {
+        for workflow_id in RUNS {
             let request = json!({"workflow_execution": {"workflow_id": workflow_id}});
             episode.read("TerminateWorkflowExecution", &request).await;
         }
