@@ -20,21 +20,25 @@ pub fn dist(arguments: &[String]) -> Result<(), Failure> {
 
         setup::prepare()?;
         let target = Target::of(arguments)?;
-        // The training runs the server, and measures it as on Linux.
-        let is_guided = target == Target::host()? && !target.is_macos;
-        let server = if is_guided {
-            guided::build()
-        } else {
-            build(target, "mainstay", "release")
-        }?;
         packer
             .arg("--binary")
-            .arg(server)
+            .arg(server(target)?)
             .arg("--simulator")
             .arg(build(target, "mainstay-sim", "series")?);
     }
     // The last of two equal flags counts.
     run(packer.args(arguments))
+}
+
+/// Builds the server that goes into the packages, and returns its path.
+pub fn server(target: Target) -> Result<PathBuf, Failure> {
+    // The training runs the server, and measures it as on Linux.
+    let is_guided = target == Target::host()? && !target.is_macos;
+    if is_guided {
+        guided::build()
+    } else {
+        build(target, "mainstay", "release")
+    }
 }
 
 fn packer_command() -> Command {

@@ -1,4 +1,7 @@
-"""A backlog of a million tasks, drained while a node is killed. MAINSTAY_BACKLOG sets another size, in thousands."""
+"""A backlog of a million tasks, drained while a node is killed. MAINSTAY_BACKLOG sets another size, in thousands.
+
+The full size needs a release build: a server with assertions is too slow to drain it in time.
+"""
 
 import asyncio
 import os

@@ -13,7 +13,8 @@ use crate::scheduler::WARNING;
 use crate::suites::{
     PYTEST, WITH_RELEASED_SERVER, in_venv, prepare_typescript, repeat_with_pytest, with_apt_lock,
 };
-use crate::{Failure, setup, sim};
+use crate::target::Target;
+use crate::{Failure, dist, setup, sim};
 
 /// For each command: twice the hour of the soak, which is the longest.
 const TIMEOUT: Duration = Duration::from_secs(2 * 3_600);
@@ -46,6 +47,15 @@ pub fn pytest_with_typescript(server: &Path, arguments: &[&str], counts: &mut Co
         eprintln!("{WARNING}{reason}");
     }
     pytest(server, arguments, counts)
+}
+
+/// For a load that the tier's own server cannot carry. Its assertions read all activities of a run at each change of
+/// that run.
+pub fn pytest_with_packaged_server(_: &Path, arguments: &[&str], counts: &mut Counts) -> Outcome {
+    match Target::host().and_then(dist::server) {
+        Ok(server) => pytest(&server, arguments, counts),
+        Err(failure) => Ok(Err(failure)),
+    }
 }
 
 /// A program in Python, with its arguments.

@@ -2,7 +2,8 @@
 
 use super::runners::{
     fixed_cases, pytest, pytest_in_namespaces, pytest_on_other_systems, pytest_with_browser,
-    pytest_with_typescript, round_trips, script, simulator, upgrade_from,
+    pytest_with_packaged_server, pytest_with_typescript, round_trips, script, simulator,
+    upgrade_from,
 };
 use crate::suites::{self, Suite};
 use crate::{demo, libfuzzer, mutants, platforms, released, sanitizer, sim, stress};
@@ -79,10 +80,10 @@ pub const STEPS: &[Suite] = &[
     .long("worst-case requests, large payloads, full disks"),
     Suite::of_runner(
         "backlog",
-        pytest,
+        pytest_with_packaged_server,
         &["-s", "tests/python/cluster/test_backlog.py"],
     )
-    .long("a million tasks, drained amid kills"),
+    .long("a million tasks, drained amid kills, with the server of the packages"),
     Suite::of_runner(
         "soak",
         pytest,
