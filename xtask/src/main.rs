@@ -7,6 +7,7 @@ mod checkout;
 mod code_size;
 mod compare;
 mod counts;
+mod cpp_runtime;
 mod demo;
 mod dist;
 mod gate;

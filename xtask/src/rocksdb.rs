@@ -7,8 +7,6 @@
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::ErrorKind;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError, mpsc};
@@ -19,7 +17,7 @@ use crate::metadata::Metadata;
 use crate::progress::{self, Progress};
 use crate::scheduler::WARNING;
 use crate::target::Target;
-use crate::{Failure, processes, setup};
+use crate::{Failure, cpp_runtime, processes, setup};
 
 /// What `librocksdb-sys` reads: where the library is, and that it is to be linked into the binary.
 const VARIABLES: [&str; 2] = ["ROCKSDB_LIB_DIR", "ROCKSDB_STATIC"];
@@ -216,37 +214,9 @@ fn library(workspace: &Path, profile: Profile, target: Target) -> Result<PathBuf
     }
 
     if !target.is_macos {
-        offer_static_runtime(&compiler, &directory)?;
+        cpp_runtime::choose(&compiler, &directory)?;
     }
     Ok(directory)
-}
-
-/// Has the linker take the compiler's C++ runtime into the binary. A new GCC's is newer than that of the systems which the
-/// packages support, so a binary that loaded it would not start there.
-///
-/// `librocksdb-sys` asks for `-lstdc++`, and the linker searches the directory of RocksDB first. A compiler without the
-/// static library, as Fedora's by default, leaves the shared one in use.
-fn offer_static_runtime(compiler: &str, directory: &Path) -> Result<(), Failure> {
-    const RUNTIME: &str = "libstdc++.a";
-
-    let output = Command::new(compiler)
-        .arg(format!("-print-file-name={RUNTIME}"))
-        .output()
-        .map_err(|error| format!("{compiler} did not start: {error}"))?;
-
-    // A compiler that does not find a file prints its bare name.
-    let runtime = PathBuf::from(String::from_utf8_lossy(&output.stdout).trim());
-    if !runtime.is_absolute() {
-        return Ok(());
-    }
-
-    let link = directory.join(RUNTIME);
-    match symlink(runtime, &link) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-            Err(format!("{}: {error}", link.display()))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Compiles the joined files for a system that cannot be linked here. `compiler`: a command with its first arguments.
