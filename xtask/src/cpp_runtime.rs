@@ -28,16 +28,22 @@ pub fn choose(compiler: &str, first_searched: &Path) -> Result<(), Failure> {
 }
 
 /// Makes the link to a runtime that belongs into the binary, and removes one that the cache has to any other.
+///
+/// Clang takes the newest GCC's runtime, so that can change while the compiler and its directory stay the same.
 fn update_link(runtime: &Path, link: &Path) -> io::Result<()> {
-    let (changed, if_unchanged) = if is_linked_statically(runtime) {
-        (symlink(runtime, link), ErrorKind::AlreadyExists)
-    } else {
-        (fs::remove_file(link), ErrorKind::NotFound)
-    };
+    let is_wanted = is_linked_statically(runtime);
 
-    match changed {
-        Err(error) if error.kind() == if_unchanged => Ok(()),
-        changed => changed,
+    let is_stale = fs::read_link(link).is_ok_and(|linked| !is_wanted || linked != runtime);
+    if is_stale {
+        fs::remove_file(link)?;
+    }
+
+    if !is_wanted {
+        return Ok(());
+    }
+    match symlink(runtime, link) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        made => made,
     }
 }
 
@@ -77,5 +83,21 @@ mod tests {
             let is_static = is_linked_statically(Path::new(runtime));
             assert_eq!(is_static, expected, "{runtime}");
         }
+    }
+
+    #[test]
+    fn the_link_follows_a_change_of_the_compiler() {
+        let link = std::env::temp_dir().join(format!("xtask-runtime-{}", std::process::id()));
+        let link_after = |gcc: u32| {
+            let runtime = format!("/gcc/{gcc}/libstdc++.a");
+            update_link(Path::new(&runtime), &link).expect("the link is updated");
+            fs::read_link(&link).ok()
+        };
+
+        // The last compiler leaves no file behind, whatever the assertion says.
+        let links = [12, 14, 14, 16, 12].map(link_after);
+
+        let to = |gcc: u32| Some(PathBuf::from(format!("/gcc/{gcc}/libstdc++.a")));
+        assert_eq!(links, [None, to(14), to(14), to(16), None]);
     }
 }
