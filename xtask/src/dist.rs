@@ -32,13 +32,24 @@ pub fn dist(arguments: &[String]) -> Result<(), Failure> {
 
 /// Builds the server that goes into the packages, and returns its path.
 pub fn server(target: Target) -> Result<PathBuf, Failure> {
-    // The training runs the server, and measures it as on Linux.
-    let is_guided = target == Target::host()? && !target.is_macos;
-    if is_guided {
+    if is_guided(target)? {
         guided::build()
     } else {
         build(target, "mainstay", "release")
     }
+}
+
+/// Checks for the tools that [`server`] needs beyond those of any build.
+pub fn check_tools(target: Target) -> Result<(), Failure> {
+    if is_guided(target)? {
+        guided::check_tools()?;
+    }
+    Ok(())
+}
+
+/// The training runs the server, and measures it as on Linux.
+fn is_guided(target: Target) -> Result<bool, Failure> {
+    Ok(target == Target::host()? && !target.is_macos)
 }
 
 fn packer_command() -> Command {

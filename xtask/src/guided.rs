@@ -22,11 +22,8 @@ pub fn build() -> Result<PathBuf, Failure> {
     let directory = target::directory("guided");
     let profile = directory.join("server.profdata");
 
-    // The training needs both, but only after the first build.
-    let merger = llvm_tool("llvm-profdata")?;
-    run(Command::new(&merger).args(["merge", "--version"]))?;
-    run(Command::new("go").arg("version"))
-        .map_err(|why| format!("{why}; the training needs Go 1.27 or newer"))?;
+    // The training needs them only after the first build, which is too late to learn that one is missing.
+    let merger = check_tools()?;
 
     // Each build has a directory of its own. Cargo gives builds whose flags remap paths the same file names, whatever their
     // other flags are, so in one directory each would replace the other, and the next call would do everything again.
@@ -41,6 +38,17 @@ pub fn build() -> Result<PathBuf, Failure> {
     let use_profile = format!("-Cprofile-use={}", profile.display());
     let server = compile(&directory.join("trained"), &use_profile)?;
     host_paths::check(&server, &directory).map(|()| server)
+}
+
+/// Checks that Go and `llvm-profdata` start, and returns the path of the latter.
+pub fn check_tools() -> Result<PathBuf, Failure> {
+    let merger = llvm_tool("llvm-profdata")?;
+    run(Command::new(&merger).args(["merge", "--version"]))?;
+
+    run(Command::new("go").arg("version"))
+        .map_err(|why| format!("{why}; the training needs Go 1.27 or newer"))?;
+
+    Ok(merger)
 }
 
 fn compile(directory: &Path, flag: &str) -> Result<PathBuf, Failure> {

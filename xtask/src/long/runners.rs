@@ -52,6 +52,10 @@ pub fn pytest_with_typescript(server: &Path, arguments: &[&str], counts: &mut Co
 /// For a load that the tier's own server cannot carry. Its assertions read all activities of a run at each change of
 /// that run.
 pub fn pytest_with_packaged_server(_: &Path, arguments: &[&str], counts: &mut Counts) -> Outcome {
+    Target::host()
+        .and_then(dist::check_tools)
+        .map_err(Missing)?;
+
     match Target::host().and_then(dist::server) {
         Ok(server) => pytest(&server, arguments, counts),
         Err(failure) => Ok(Err(failure)),
