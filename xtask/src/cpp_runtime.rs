@@ -35,15 +35,21 @@ fn update_link(runtime: &Path, link: &Path) -> io::Result<()> {
 
     let is_stale = fs::read_link(link).is_ok_and(|linked| !is_wanted || linked != runtime);
     if is_stale {
-        fs::remove_file(link)?;
+        // No lock is held here, so another checkout may remove or make the link at the same time.
+        allow(ErrorKind::NotFound, fs::remove_file(link))?;
     }
 
-    if !is_wanted {
-        return Ok(());
+    if is_wanted {
+        allow(ErrorKind::AlreadyExists, symlink(runtime, link))?;
     }
-    match symlink(runtime, link) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        made => made,
+    Ok(())
+}
+
+/// Takes one kind of error for success: the one that says that the change is made already.
+fn allow(kind: ErrorKind, result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == kind => Ok(()),
+        result => result,
     }
 }
 
