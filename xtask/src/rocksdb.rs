@@ -105,7 +105,7 @@ const UNUSED: [&str; 30] = [
 /// How it is compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Profile {
-    /// `-O1`. RocksDB's xxHash does not compile with `-Og`.
+    /// `-Og`, which compiles nearly as fast as `-O0`.
     Dev,
     /// `-O2`.
     Release,
@@ -135,7 +135,8 @@ impl Profile {
 
     fn optimisation(self) -> &'static [&'static str] {
         match self {
-            Self::Dev => &["-O1"],
+            // RocksDB's xxHash forces inlining that GCC refuses at this level.
+            Self::Dev => &["-Og", "-DXXH_NO_INLINE_HINTS=1"],
             // GCC would guess the target of a virtual call and inline it, which makes live code refer to the [`UNUSED`] files.
             Self::Release => &["-O2", "-fno-devirtualize-speculatively"],
             Self::Check => &["-O0"],
