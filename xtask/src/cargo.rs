@@ -13,7 +13,7 @@ use crate::{Failure, checkout, rocksdb, run, setup};
 
 /// How much longer the first build of the server takes than that of RocksDB, measured on two cores: for machines that have
 /// done the one and not yet the other.
-const SERVER_TO_ROCKSDB: f64 = 2.7;
+const SERVER_TO_ROCKSDB: f64 = 2.5;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 /// Chooses the profile for seeds, fuzzing and the larger suites.

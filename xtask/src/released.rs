@@ -44,7 +44,7 @@ pub const LATEST: Release = Release {
 pub const LOG_DIGESTS: &str = "log_digests";
 
 /// About how much longer its build takes than that of RocksDB: eight processor minutes, most of them one after the other.
-const TO_ROCKSDB: f64 = 1.8;
+const TO_ROCKSDB: f64 = 2.5;
 
 /// Where the server is, after it was built if need be. Building needs the release's commit, which a shallow clone
 /// or a source tarball lacks.
