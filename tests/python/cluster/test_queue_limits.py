@@ -25,7 +25,7 @@ from .test_members import done
 LIMIT, LIMIT_OF_KEY, KEYS = 20, 4, 8
 KILLS = 9 if LONG else 2
 JOBS = 3000 if LONG else 700
-# More than the workers do between a kill and the end of the checks after it.
+# Twenty seconds of work with all permits in use, for a node's restart and the checks after it.
 BACKLOG_AT_KILL = 400
 RUNS_S = 1.0
 # Well below START_TO_CLOSE, after which the server would give the job's permit to another.
